@@ -325,21 +325,7 @@ pub fn describe_manual_step(state: &State, rotation: &rotation::Rotation) -> Opt
     let job = Job::Rotation(rotation.id);
     let Some(step) = state.pending_manual_step(job) else { return describe_hold(state, rotation) };
     let params = &state.target_of_job(job)?.params;
-    // `Prepare` and `Publish` are never manual.
-    let (default_text, param) = match step {
-        Step::Install => ("create a new value", "install"),
-        Step::Rollback => ("check that the old value works, and disable the new one", "rollback"),
-        Step::Prepare
-        | Step::Probe
-        | Step::Verify
-        | Step::Publish
-        | Step::Retire
-        | Step::Sever
-        | Step::ProveRefused
-        | Step::Remove
-        | Step::Watch => ("disable the old value, and check that it is refused", "retire"),
-    };
-    let mut instruction = params.get(param).map_or(default_text, String::as_str).to_owned();
+    let (_, mut instruction) = state.manual_instruction(rotation, step);
     let versions_to_disable: &[u32] = match step {
         Step::Prepare | Step::Install | Step::Publish => &[],
         Step::Rollback => rotation.to.as_slice(),

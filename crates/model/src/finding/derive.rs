@@ -251,22 +251,10 @@ impl<'a> FindingSearch<'a> {
         let job = Job::Rotation(rotation.id);
         let step = self.state.pending_manual_step(job)?;
         let owner = self.selected_owner_of(&rotation.credential)?;
-        let (param, default_text, secret) = match step {
-            Step::Install => ("install", "create a new value", " --secret-file FILE"),
-            Step::Rollback => ("rollback", "check that the old value works, and disable the new one", ""),
-            Step::Prepare
-            | Step::Probe
-            | Step::Verify
-            | Step::Publish
-            | Step::Retire
-            | Step::Sever
-            | Step::ProveRefused
-            | Step::Remove
-            | Step::Watch => ("retire", "disable the old value, and check that it is refused", ""),
-        };
+        let (param, instruction) = self.state.manual_instruction(rotation, step);
+        let secret = if step == Step::Install { " --secret-file FILE" } else { "" };
         let params = &self.state.target_of_job(job)?.params;
-        let (id, instruction) =
-            (rotation.id, sanitize_line(params.get(param).map_or(default_text, String::as_str)));
+        let (id, instruction) = (rotation.id, sanitize_line(&instruction));
         let assignee =
             params.get("assignee").map_or_else(|| "a person".to_owned(), |assignee| sanitize_line(assignee));
         let until = self.state.manual_step_deadline(rotation);

@@ -11,14 +11,26 @@ use crate::{
     outcome::{CommandEffect, CommandOutcome},
     process::{
         attempt::{
-            Liveness, ProbeResult, RetryState, StepOutcome, UnfinishedStep, commands::truncate_failure,
+            FailureClass, Liveness, ProbeResult, RetryState, StepOutcome, UnfinishedStep,
+            commands::truncate_failure,
         },
         grant::{Grant, GrantEnd, GrantEvent, GrantStage},
     },
-    refusal::Code,
+    refusal::{Code, Refusal},
     resource::schedule::RotationPolicy,
     time::Span,
 };
+
+fn check_principal_length(outcome: &StepOutcome) -> Result<(), Refusal> {
+    if let StepOutcome::Prepared { principal, .. } | StepOutcome::Reserved { principal, .. } = outcome
+        && !(1..=caps::USERNAME_BYTES).contains(&principal.len())
+    {
+        let message =
+            format!("a user name of {} bytes is outside 1 to {}", principal.len(), caps::USERNAME_BYTES);
+        return refuse(Code::OutcomeMismatch, message);
+    }
+    Ok(())
+}
 
 impl State {
     pub(crate) fn finish_grant_step(&mut self, id: GrantId, outcome: &StepOutcome) -> CommandOutcome {
@@ -26,14 +38,11 @@ impl State {
         if let StepOutcome::Unfinished(UnfinishedStep::Grant(observation)) = outcome {
             return self.record_grant_observation(grant, observation);
         }
-        if let StepOutcome::Prepared { principal, .. } | StepOutcome::Reserved { principal, .. } = outcome
-            && !(1..=caps::USERNAME_BYTES).contains(&principal.len())
-        {
-            let message =
-                format!("a user name of {} bytes is outside 1 to {}", principal.len(), caps::USERNAME_BYTES);
-            return refuse(Code::OutcomeMismatch, message);
-        }
+        check_principal_length(outcome)?;
         let event = match outcome {
+            StepOutcome::Failed { .. } if self.retries_every_failure(&grant) => {
+                GrantEvent::Failed(FailureClass::Retryable)
+            }
             StepOutcome::Prepared { .. }
             | StepOutcome::Reserved { .. }
             | StepOutcome::Issued { .. }
@@ -88,6 +97,11 @@ impl State {
         }
         self.write_grant(grant);
         Ok(CommandEffect::Changed)
+    }
+
+    /// A workload is using the login of a revealed lease, so a failed renewal must not end it. The lease still expires.
+    fn retries_every_failure(&self, grant: &Grant) -> bool {
+        self.level() >= Level::SIXTH && grant.lease.is_some() && grant.revealed.is_some()
     }
 
     /// Records the first report that an ended login still works. The note raises a finding.

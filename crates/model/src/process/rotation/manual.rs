@@ -112,6 +112,47 @@ impl State {
         (is_manual && !is_automatic()).then_some(step)
     }
 
+    /// What a person must do in a manual step, and the name of the target's parameter for that step.
+    #[must_use]
+    pub fn manual_instruction(&self, rotation: &Rotation, step: Step) -> (&'static str, String) {
+        // `Prepare` and `Publish` are never manual.
+        let (param, default_text) = match step {
+            Step::Install => ("install", "create a new value"),
+            Step::Rollback => ("rollback", "check that the old value works, and disable the new one"),
+            Step::Prepare
+            | Step::Probe
+            | Step::Verify
+            | Step::Publish
+            | Step::Retire
+            | Step::Sever
+            | Step::ProveRefused
+            | Step::Remove
+            | Step::Watch => ("retire", "disable the old value, and check that it is refused"),
+        };
+        let target = self.target_of_job(Job::Rotation(rotation.id));
+        let text = target.and_then(|target| target.params.get(param)).map_or(default_text, String::as_str);
+        // While an abort moves applications back, the usual texts would name a value that is in use.
+        let text = if step == Step::Rollback && rotation.reverting.is_some() {
+            "check that the old value works, and do not disable the new one yet".to_owned()
+        } else if rotation.is_reverted()
+            && let (Some(aborted), Some(kept)) = (rotation.from, rotation.to)
+        {
+            format!(
+                "keep version {kept}, which is in use again; disable the aborted version {aborted}, and check \
+                 that it is refused"
+            )
+        } else if !matches!(step, Step::Install | Step::Rollback)
+            && rotation.published_revision.is_some()
+            && let Some(gate) = self.required_consumers_of(rotation).find(|consumer| consumer.settings.gate)
+        {
+            let name = &gate.name;
+            format!("check that requests through gate `{name}` succeed, as it tests no HTTP key; then {text}")
+        } else {
+            text.to_owned()
+        };
+        (param, text)
+    }
+
     fn awaits_store_check(&self, job: Job) -> bool {
         let Job::Rotation(id) = job else { return false };
         self.rotations()
