@@ -117,7 +117,13 @@ pub fn summarize_unproven(status: &RevocationStatus) -> String {
         }
         _ if evidence.is_refused_so_far() => format!("{} (refused so far)", evidence.subject),
         places if places.is_empty() => evidence.subject.clone(),
-        places => format!("{} at {}", evidence.subject, escape_line(&places)),
+        places => {
+            // The subject of a fixed password ends with its gate, which is also its place.
+            let suffix =
+                evidence.places.first().map(|first| format!(" at {}", first.place)).unwrap_or_default();
+            let subject = evidence.subject.strip_suffix(suffix.as_str()).unwrap_or(&evidence.subject);
+            format!("{subject} at {}", escape_line(&places))
+        }
     });
     format!(
         "{}waiting for proof that the target refuses {}",

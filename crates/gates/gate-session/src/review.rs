@@ -213,7 +213,10 @@ impl<'a> ReviewLoop<'a> {
         if route.clients.len() > 1 && attempt.node == route.preferred && !is_denied {
             link.prefer_node(attempt.node + 1);
         }
-        if now >= *self.warn_at.get_or_insert(attempt.sent_at + OUTAGE_WARNING_DELAY) {
+        // A rejected gate serves nothing, and has logged why.
+        let is_rejected =
+            self.gate.last_review.borrow().as_ref().is_some_and(|last| last.rejection.is_some());
+        if now >= *self.warn_at.get_or_insert(attempt.sent_at + OUTAGE_WARNING_DELAY) && !is_rejected {
             (self.warn_at, self.has_warned) = (Some(now + OUTAGE_WARNING_INTERVAL), true);
             tracing::warn!(%error, "the cluster is unreachable: each listener keeps serving for its `maxStale`");
         }

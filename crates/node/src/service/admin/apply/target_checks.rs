@@ -436,7 +436,7 @@ fn old_address_warning(state: &State, after: &State, put: &PutTarget) -> Option<
     };
     (versions + grants > 0).then(|| {
         format!(
-            "{versions} logins and {grants} break-glass users were created at the old address: {consequence}"
+            "{versions} logins and {grants} temporary users were created at the old address: {consequence}"
         )
     })
 }
