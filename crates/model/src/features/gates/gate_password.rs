@@ -385,7 +385,7 @@ impl State {
                     (None, _) => (
                         PlaceStatus::NotReached,
                         None,
-                        "the listener is open until the gate reaches the cluster",
+                        "the gate has not yet confirmed that the listener refuses it",
                     ),
                     (Some(_), false) => (
                         PlaceStatus::Refused,
