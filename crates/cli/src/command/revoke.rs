@@ -65,6 +65,12 @@ pub async fn run(app: &App, args: RevokeArgs) -> CommandResult {
         } else {
             "Applications that use this login lose their access. Unless another version remains, they get no replacement."
         });
+        if reason_code == "key-compromise" && !name.contains('@') {
+            app.output.print_note(
+                "A gate's fixed password for it ends too, and only you can replace that. Revoke \
+                 NAME@NUMBER if only one version has leaked.",
+            );
+        }
     }
     confirm(&app.output, yes, &format!("revoking `{name}`"), &name)?;
     let request = CreateRevocationRequest { subject, reason_code, reason, ack_within_ms: 0 };
@@ -81,7 +87,11 @@ pub async fn run(app: &App, args: RevokeArgs) -> CommandResult {
     }
     let status = wait_for_acknowledgements(app, &client, &id, short_timeout).await?;
     let after = query::fetch_credential(&client, credential).await?;
-    let (sentence, exit) = describe_outcome(&name, &status, &before, &after);
+    let (mut sentence, exit) = describe_outcome(&name, &status, &before, &after);
+    if let Some(step) = status.evidence.iter().find_map(|evidence| evidence.next_step()) {
+        let step = crate::output::escape_line(step);
+        sentence = format!("{sentence} A gate now refuses its fixed password: {step}.");
+    }
     app.output.print_text(&status, &format!("{sentence}\n"))?;
     if is_left_without_version(&status, &after) {
         schedules::note_schedules(app, &client, |other| other.name == credential).await;

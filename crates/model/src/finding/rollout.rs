@@ -166,8 +166,8 @@ impl FindingSearch<'_> {
         }
         if consumer.settings.gate {
             return format!(
-                "Revolve is waiting for {}. A running gate waits while a connection cannot move to the new login, \
-                 and its log says why. Otherwise, check that it is running and can reach Revolve.",
+                "Revolve is waiting for {}. A running gate waits while a connection cannot move to the \
+                 new login, and its log says why. Otherwise, check that it can reach Revolve.",
                 awaited.join(", and for ")
             );
         }

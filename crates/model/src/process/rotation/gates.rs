@@ -1,6 +1,6 @@
 //! Gates during the overlap. A connection that a gate cannot move to the new login stays on the old one until
-//! `overlapMax`. Unless `onOverlapEnd` keeps the old login, the gate then closes it, and the rotation waits briefly for
-//! the acknowledgement.
+//! `overlapMax`. Unless `onOverlapEnd` keeps the old login, the gate then closes it, and the rotation
+//! waits briefly for the acknowledgement.
 
 use crate::{
     State,
@@ -35,7 +35,7 @@ impl State {
             .map_or(&[], |rotation| &rotation.retiring)
     }
 
-    /// Whether connections stay on the old login after `overlapMax`. Using an exposed value must not keep it alive.
+    /// Whether connections stay on the old login after `overlapMax`. An exposed value is not kept for them.
     fn keeps_gate_connections(&self, rotation: &Rotation) -> bool {
         self.level() >= Level::SIXTH
             && rotation.policy.on_overlap_end != OverlapEndAction::Retire

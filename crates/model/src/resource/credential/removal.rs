@@ -128,8 +128,9 @@ impl State {
                     .any(|(at, password)| *at == gate.name && password.credential == *name);
             if has_listener || gate.subscription.credentials.contains(name) {
                 let message = format!(
-                    "gate `{}` serves credential `{name}`, and its callers would lose their access: connect them \
-                     directly, and then remove the credential from the `subscription` of the gate's consumer",
+                    "gate `{}` serves credential `{name}`, and its callers would lose their access: \
+                     connect them directly, and then remove the credential from the `subscription` of the \
+                     gate's consumer",
                     gate.name
                 );
                 return refuse(Code::InUse, message);
