@@ -77,7 +77,8 @@ async fn respond(State(keys): State<Keys>, request: Request) -> Result<String, S
         _ if token != ADMIN_TOKEN => return Err(StatusCode::UNAUTHORIZED),
         ("GET", [account, "keys"]) => {
             let own = keys.iter().filter(|(_, (owner, _))| owner == account);
-            own.map(|(id, _)| json!({ "id": id, "expires": "2099-01-02", "used": "2020-03-04" })).collect()
+            let used = |id: &str| (id == "first").then_some("2020-03-04");
+            own.map(|(id, _)| json!({ "id": id, "expires": "2099-01-02", "used": used(id) })).collect()
         }
         ("POST", [account, "keys"]) => {
             let [id, key] = ["id", "s3cret"].map(|prefix| format!("{prefix}-{}", rand::random::<u64>()));
