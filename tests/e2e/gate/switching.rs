@@ -11,7 +11,7 @@ use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
 };
-use tokio_postgres::{Client, Error};
+use tokio_postgres::{Client, Error, error::SqlState};
 
 use super::scene::{CREDENTIAL, GateEnv, OLD_PASSWORD, WITHIN, error_message};
 
@@ -62,15 +62,33 @@ async fn a_refused_login_is_not_used_and_a_stuck_connection_stops_the_rotation()
     env.wait_for_stage(&rotation, "settled").await;
     assert_eq!(user_at(&gate, "reports").await, "app_b");
 
-    env.apply(
-        "apiVersion: revolve/v1\nkind: Schedule\nmetadata: {name: orders-db}\n\
-         spec: {credential: orders-db, timing: {every: 365d}, policy: {overlapMax: 1s, overlapQuiet: 1s}}\n",
-    );
-    let leader = application(&gate, "postgres").await.unwrap();
-    leader.batch_execute("SELECT pg_advisory_lock(1)").await.unwrap();
+    shorten_overlap(&env, "hold");
+    let leader = stuck_connection(&gate).await;
     env.wait_for_stage(&env.trigger(CREDENTIAL).await, "quarantined").await;
     let had_lock: bool = leader.query_one("SELECT pg_advisory_unlock(1)", &[]).await.unwrap().get(0);
     assert!(had_lock);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stuck_connection_is_closed_under_retire_and_after_a_leak() {
+    let env = GateEnv::start().await;
+    let gate = env.gate(ORDERS).await;
+    shorten_overlap(&env, "retire");
+    let leader = stuck_connection(&gate).await;
+    let (interrupted, ()) = tokio::join!(leader.batch_execute("SELECT pg_sleep(600)"), env.rotate());
+    // The target and the gate both end the connection, with the same code and different messages.
+    let error = interrupted.unwrap_err();
+    assert_eq!(error.code(), Some(&SqlState::ADMIN_SHUTDOWN), "{error:?}");
+    assert_eq!(user_at(&gate, "postgres").await, "app_b");
+
+    shorten_overlap(&env, "hold");
+    let leader = stuck_connection(&gate).await;
+    let file = env.file("leaked.env");
+    fs::write(&file, format!("DB_PASSWORD={}\n", env.password())).unwrap();
+    env.run(&format!("leak revoke {} --replace-first --yes", file.display()));
+    gate.wait_for_log("`overlapMax` has passed").await;
+    assert!(leader.batch_execute("SELECT 1").await.is_err());
+    assert_eq!(user_at(&gate, "postgres").await, "app_a", "the fixed password did not leak");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -139,6 +157,21 @@ async fn libpq_gets_channel_binding_and_replication_until_a_policy_applies() {
 
 async fn application(gate: &Gate, database: &str) -> Result<Client, Error> {
     connect(gate.address("orders"), "orders", OLD_PASSWORD, database).await
+}
+
+fn shorten_overlap(env: &GateEnv, on_end: &str) {
+    env.apply(&format!(
+        "apiVersion: revolve/v1\nkind: Schedule\nmetadata: {{name: orders-db}}\nspec:\n  \
+         credential: orders-db\n  timing: {{every: 365d}}\n  \
+         policy: {{overlapMax: 1s, overlapQuiet: 1s, onOverlapEnd: {on_end}}}\n"
+    ));
+}
+
+/// Opens a connection that cannot move to another login, because it has an advisory lock.
+async fn stuck_connection(gate: &Gate) -> Client {
+    let client = application(gate, "postgres").await.unwrap();
+    client.batch_execute("SELECT pg_advisory_lock(1)").await.unwrap();
+    client
 }
 
 async fn user_at(gate: &Gate, database: &str) -> String {
