@@ -144,6 +144,23 @@ async fn a_host_that_refuses_every_key_proves_nothing_until_it_accepts_one() {
 }
 
 #[tokio::test]
+async fn a_revocation_without_a_replacement_is_proven_once_the_only_host_returns() {
+    let mut stage = SshStage::start(1).await;
+    stage.declare(stage.target(&[]), credential("")).await.unwrap();
+    stage.rotate().await;
+    let stopped = stage.servers[0].address();
+    stage.servers[0].stop();
+
+    let id = revoke(&stage, "cessation-of-operation", 3_600_000).await;
+    eventually("the removal to fail", WITHIN, async || {
+        stage.rotations().await.iter().any(|it| it.failure.contains(&stopped))
+    })
+    .await;
+    stage.servers[0].start().await;
+    wait_until_proven(&stage, &id).await;
+}
+
+#[tokio::test]
 async fn a_host_that_breaks_after_the_removal_does_not_hold_up_the_replacement() {
     let mut stage = SshStage::start(2).await;
     stage.declare(stage.target(&[]), credential("")).await.unwrap();
