@@ -50,7 +50,9 @@ pub(super) fn needs_last_test(
     version: u32,
 ) -> bool {
     let (known, rules) = (rotation.proof.evidence_of(version), tools.key_rules(&task.target));
-    if !rotation.proof.keeps_evidence || task.failures > 0 || known.retired.is_some() {
+    // Independent places have no other control. If the step has failed there, they all still have the version.
+    let may_be_retired = known.retired.is_some() || (task.failures > 0 && !rules.has_independent_places);
+    if !rotation.proof.keeps_evidence || may_be_retired {
         return false;
     }
     let (was_accepted, gets_successor) = (!known.accepted.is_empty(), rotation.proof.expects_replacement);
