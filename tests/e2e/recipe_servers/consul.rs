@@ -2,7 +2,9 @@
 
 use std::{fs, path::Path, process::Command};
 
-use harness::{Child, port, surroundings};
+use harness::stage::{Consumer, WITHIN, describe_rotation, schedule};
+use harness::{Child, eventually, port, surroundings};
+use revolve_client::v1;
 use serde_json::json;
 
 use super::server::{Curl, text};
@@ -54,6 +56,56 @@ async fn tokens_conform_and_are_adopted_rotated_and_revoked() {
         (&token["ServiceIdentities"], &token["Local"]),
         (&json!([{ "ServiceName": "shop" }]), &json!(true))
     );
+}
+
+#[tokio::test]
+async fn the_old_token_stays_if_the_new_one_cannot_replace_it_after_the_overlap() {
+    let directory = tempfile::tempdir().unwrap();
+    let (_server, consul) = start_consul(directory.path()).await;
+    let put = |path: &str, body| consul.with_token(ROOT_TOKEN).send("PUT", path, body);
+    let token_with = |policies: &[&str]| {
+        let links: Vec<_> = policies.iter().map(|name| json!({ "Name": name })).collect();
+        json!({ "Policies": links })
+    };
+    let create_token = |policy: &str| text(&put("/v1/acl/token", token_with(&[policy]))["SecretID"]);
+    let path_of = |token: &str| {
+        let own = consul.with_token(token).call("GET", "/v1/acl/token/self");
+        format!("/v1/acl/token/{}", text(&own["AccessorID"]))
+    };
+    put("/v1/acl/policy", json!({ "Name": "revolve", "Rules": r#"acl = "write""# }));
+    put("/v1/acl/policy", json!({ "Name": "extra" }));
+    let target = RecipeTarget {
+        recipe: "consul-acl-token",
+        params: [("url", consul.url.clone()), ("account_type", "policy".to_owned())].into(),
+        access: ("token", create_token("revolve")),
+    };
+    for (account, reason) in [
+        ("deleted", "is refused"),
+        ("widened", "`other_policies` loses"),
+        ("emptied", "`account_type` is `none`"),
+    ] {
+        put("/v1/acl/policy", json!({ "Name": account }));
+        let (old, deployment) = (create_token(account), start_single_node().await);
+        deployment.apply(target.resources(account, &old)).await;
+        let client = deployment.consumer("application").await;
+        deployment.apply(vec![schedule(v1::RotationPolicy::default()).into()]).await;
+        let id = deployment.trigger().await;
+        eventually("the overlap", WITHIN, async || deployment.rotation(&id).await.stage == "drain").await;
+
+        let new = path_of(&deployment.secret().await.password);
+        match account {
+            "deleted" => consul.with_token(ROOT_TOKEN).call("DELETE", &new),
+            "widened" => put(&path_of(&old), token_with(&[account, "extra"])),
+            _ => put(&new, token_with(&[])),
+        };
+        let _acknowledging = Consumer::follow(&client);
+        eventually(format!("the old token of `{account}` to be kept"), WITHIN, async || {
+            let rotation = deployment.rotation(&id).await;
+            if rotation.failure.contains(reason) { Ok(()) } else { Err(describe_rotation(&rotation)) }
+        })
+        .await;
+        assert!(consul.with_token(&old).is_accepted("GET", "/v1/acl/token/self", 403), "{account}");
+    }
 }
 
 async fn start_consul(directory: &Path) -> (Child, Curl) {
