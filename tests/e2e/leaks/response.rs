@@ -60,6 +60,8 @@ async fn committed_secrets_are_refused_and_replaced_within_ten_seconds() {
     let Output { status, stdout, .. } = &output;
     let printed = format!("{output:?}");
     assert!(status.success() && !printed.contains(&token) && !printed.contains(&login.password), "{printed}");
+    assert!(printed.contains("the end of sessions at target `gitea`"), "{printed}");
+    assert_eq!(printed.matches("the end of sessions").count(), 1, "{printed}");
     let result: Value = serde_json::from_slice(stdout).unwrap();
     let leaks = result["leaks"].as_array().unwrap();
     assert_eq!(leaks.len(), 2, "{result}");

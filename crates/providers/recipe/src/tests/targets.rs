@@ -17,10 +17,20 @@ const NEW_KEY: (u16, &str, &str) = (201, "", r#"{"id": 7, "key": "new-key", "exp
 const OK: (u16, &str, &str) = (200, "", r#"{"data": []}"#);
 
 fn connect(server: &ScriptedServer, name: &str, edits: Edits<'_>) -> Box<dyn Provider> {
+    connect_to_text(server, name, &guide_recipe(name, edits), &[])
+}
+
+fn connect_to_text(
+    server: &ScriptedServer,
+    name: &str,
+    text: &str,
+    params: &[(&str, &str)],
+) -> Box<dyn Provider> {
+    let params = params.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
     let target = Target {
         name: "test".parse().unwrap(),
         provider: name.into(),
-        params: [("url".into(), server.url.clone())].into(),
+        params: params.chain([("url".to_owned(), server.url.clone())]).collect(),
         admin: None,
         secrets: SecretPolicy::default(),
         break_glass_roles: Vec::new(),
@@ -31,7 +41,7 @@ fn connect(server: &ScriptedServer, name: &str, edits: Edits<'_>) -> Box<dyn Pro
     };
     let access =
         Material::new(["token", "password"].map(|name| (name.into(), format!("{ADMIN_SECRET}\n").into())));
-    load(&guide_recipe(name, edits)).connect(&target, access, &NodeSettings::default()).unwrap()
+    load(text).connect(&target, access, &NodeSettings::default()).unwrap()
 }
 
 fn login(principal: &str, password: &str) -> Login {
@@ -301,4 +311,36 @@ async fn a_web_page_proves_no_login_at_a_service_of_the_catalog() {
     let probe = connect(&server, MAIL, &[(MAIL, "sendgrid-api-key")]).probe(&key).await;
     assert!(matches!(probe, Probe::Unknown(_)), "{probe:?}");
     assert_eq!(connect(&server, MAIL, &[]).probe(&key).await, Probe::Live);
+}
+
+#[tokio::test]
+async fn a_key_that_has_got_a_retired_id_after_a_restore_is_not_deleted() {
+    let (gitea, grafana, gitlab) = (
+        ("gitea-access-token", ("admin_user", "revolve")),
+        ("grafana-token", ("service_account_id", "3")),
+        ("gitlab-access-token", ("owner", "shop")),
+    );
+    let found = |body: &'static str| (200_u16, "x-total-count: 1", body);
+    let (own_key, laptop) = (found(r#"{"id": 1}"#), found(r#"{"id": 7, "name": "laptop"}"#));
+    let replacement = found(r#"[{"id": 7, "name": "app (revolve 1)"}]"#);
+    for ((name, param), mut responses, survivor, is_deleted) in [
+        (gitea, vec![found(r#"[{"id": 7, "token_last_eight": "12345678"}]"#)], "app/8", true),
+        (gitea, vec![found(r#"[{"id": 7, "token_last_eight": "87654321"}]"#)], "app/8", false),
+        (grafana, vec![replacement], "app/8", true),
+        (grafana, vec![replacement], "app/7", false),
+        (grafana, vec![found(r#"[{"id": 7, "name": "laptop"}]"#)], "app/8", false),
+        (gitlab, vec![own_key, found(r#"{"id": 7, "name": "app"}"#)], "app/8", true),
+        (gitlab, vec![own_key, found(r#"{"id": 7, "name": "app"}"#)], "app/7", false),
+        (gitlab, vec![own_key, laptop, laptop], "app/8", true),
+        (gitlab, vec![own_key, laptop, (401, "", "")], "app/8", false),
+    ] {
+        responses.push((204, "", ""));
+        let server = ScriptedServer::start(&responses);
+        let (_, text) = crate::CATALOG.iter().find(|(embedded, _)| *embedded == name).unwrap();
+        let (old, new) = (login("app/7", "old-key-12345678"), login(survivor, "new-key"));
+        let request = RetireRequest { login: &old, survivor: Some(&new) };
+        connect_to_text(&server, name, text, &[param]).retire(&request).await.unwrap();
+        let has_deleted = server.requests.try_iter().any(|request| request.starts_with("DELETE "));
+        assert_eq!(has_deleted, is_deleted, "{name}, {survivor}: {responses:?}");
+    }
 }
