@@ -169,7 +169,7 @@ pub struct ProofContext {
 /// Why the version that stays in use may not work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SurvivorDoubt {
-    /// It was verified too long ago.
+    /// It may have been changed or deleted since its verification, however recent that is.
     Untested,
     /// Its last login check was refused.
     Refused,

@@ -5,14 +5,10 @@ use model::{
     evidence::{EndedLogin, VersionEvidence},
     process::rotation::{Rotation, RotationOrder, RotationStage},
     resource::credential::{Credential, Version},
-    time::Span,
 };
 use workers::task::{ProofContext, RotationContext, SurvivorDoubt};
 
 use super::{SecretCipher, TaskError, build_publication};
-
-/// A version that was verified this recently is not tested again before the old one ends.
-const FRESH_VERIFICATION: Span = Span::seconds(10);
 
 pub(super) fn build_context(state: &State, credential: &Credential, rotation: &Rotation) -> ProofContext {
     let version = |number: &u32| state.versions().get(&(credential.name.clone(), *number));
@@ -74,9 +70,7 @@ fn survivor_doubt(state: &State, credential: &Credential, rotation: &Rotation) -
     if state.refused_logins().any(|check| check.credential == credential.name && check.version == number) {
         return Some(SurvivorDoubt::Refused);
     }
-    let verified = state.versions().get(&(credential.name.clone(), number))?.verified;
-    let is_stale = verified.is_none_or(|at| state.now().since(at) > FRESH_VERIFICATION);
-    (is_stale && rotation.stage == RotationStage::Retire).then_some(SurvivorDoubt::Untested)
+    (rotation.stage == RotationStage::Retire).then_some(SurvivorDoubt::Untested)
 }
 
 /// Adds what the stores have to hold, if the step has to confirm that.

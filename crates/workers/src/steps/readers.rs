@@ -10,7 +10,7 @@ use model::{
 use provider_sdk::{Fault, Provider};
 
 use super::{
-    StepTools, key_ring, proxy,
+    StepTools, key_ring, proxy, rights,
     stores::{RepairMode, StoreStatus, confirm_store},
     survivor,
     watch::find_old_use,
@@ -46,6 +46,11 @@ pub(super) async fn check_before_retiring(
         && let StepOutcome::InUse { by, .. } = find_old_use(task, rotation, tools, provider).await?
     {
         return Ok(Some(StepOutcome::InUse { by, retry_after: PAUSE_WHILE_USED, new_use: None }));
+    }
+    // This comes last, because reading the rights of the old value can count as a use of it. Independent places may not
+    // all have the new value yet, so their rights cannot be compared.
+    if !tools.key_rules(&task.target).has_independent_places {
+        Box::pin(rights::confirm_before_retiring(task, rotation, provider)).await?;
     }
     Ok(None)
 }

@@ -117,6 +117,56 @@ pub(super) async fn compare_with_predecessor(
     note(format!("it has other rights than expected: {differences}"))
 }
 
+/// Compares the rights again before the old value ends, because either value may have been edited during the overlap.
+pub(super) async fn confirm_before_retiring(
+    task: &StepTask,
+    rotation: &RotationContext,
+    provider: &dyn Provider,
+) -> Result<(), Fault> {
+    let (Some(old), Some(new)) = (rotation.retiring.last(), &rotation.survivor) else { return Ok(()) };
+    if !rotation.proof.must_confirm_survivor
+        || rotation.proof.is_about_to_expire
+        || old.number > new.number
+        || !comparison_at(&task.target).is_described()
+    {
+        return Ok(());
+    }
+    let fault = match compare_live_rights(&task.target, &old.login, &new.login, provider).await {
+        Ok(differences) if differences.is_empty() => return Ok(()),
+        Ok(differences) => Fault::rejected(format!(
+            "the old login is kept, because the new one has other rights ({}): give both the same rights, or end the \
+             old one with `revolve revoke {}@{} --reason-code superseded`",
+            differences.join("; "),
+            rotation.credential,
+            old.number
+        )),
+        Err(fault) => fault,
+    };
+    // Keeping a value that is already refused protects nothing.
+    if matches!(provider.probe(&old.login).await, Probe::Refused(_)) { Ok(()) } else { Err(fault) }
+}
+
+/// The recorded rights cannot stand in for those of `old`, because by now they are those of `new`.
+async fn compare_live_rights(
+    target: &Target,
+    old: &Login,
+    new: &Login,
+    provider: &dyn Provider,
+) -> Result<Vec<String>, Fault> {
+    let Some(old) = describe(old, provider).await? else { return Ok(Vec::new()) };
+    let Some(new) = describe_new(new, provider).await? else { return Ok(Vec::new()) };
+    Ok(changes_during_overlap(&old, &new, &declared_at(target)?))
+}
+
+/// The unexpected changes, except in aspects whose declaration `old` does not meet. Those were meant to change, and the
+/// declaration may have changed again since `new` was issued.
+fn changes_during_overlap(old: &KeyRights, new: &KeyRights, declared: &KeyRights) -> Vec<String> {
+    unexpected_changes(old, new, declared)
+        .filter(|(name, _)| !declared.0.contains_key(*name) || difference(name, declared, old).is_none())
+        .map(|(_, text)| text)
+        .collect()
+}
+
 /// What a check of a credential reports about the rights of its next value: a declared change, or why the rights
 /// cannot be compared.
 pub(super) fn find_rights_issue(
@@ -268,6 +318,22 @@ mod tests {
                 [Some(old), Some(new), declared].map(|role| describe([("role", role.into())]));
             let found = unexpected_changes(&old, &new, &declared).next().map(|(_, text)| text);
             assert_eq!(found.as_deref(), expected);
+        }
+    }
+
+    #[test]
+    fn a_declared_change_does_not_keep_the_old_value() {
+        for (old, new, declared, is_kept) in [
+            ("a", "a", None, false),
+            ("a", "b", None, true),
+            ("a", "b", Some("a"), true),
+            ("a", "b", Some("b"), false),
+            ("a", "b", Some("c"), false),
+        ] {
+            let [old, new, declared] =
+                [Some(old), Some(new), declared].map(|role| describe([("role", role.into())]));
+            let changes = changes_during_overlap(&old, &new, &declared);
+            assert_eq!(changes.len(), usize::from(is_kept), "{changes:?}");
         }
     }
 }
