@@ -33,6 +33,37 @@ func TestARevocationAppliesDuringADrainEvenIfReadsFail(t *testing.T) {
 	eventually(t, func() bool { return node.acknowledged.Load() == 2 })
 }
 
+func TestAMissingLoginDoesNotInterruptAnOlderOne(t *testing.T) {
+	node, watcher := watchScriptedNode(t)
+	busy := must(watcher.AcquireLogin("db", func() {}))
+	node.publish(KindCredentialRotated, 2)
+	eventually(t, busy.IsRetired)
+	second := must(watcher.AcquireLogin("db", func() {}))
+	node.lacksSecret.Store(true)
+	reads := node.reads.Load()
+	node.publish(KindCredentialRevoked, 2)
+	eventually(t, func() bool { return node.reads.Load() > reads })
+	polls := node.polls.Load()
+	eventually(t, func() bool { return node.polls.Load() > polls })
+	expect(t, busy.revoked.Err(), nil)
+	expect(t, second.revoked.Err(), context.Canceled)
+	second.Release()
+	eventually(t, func() bool { return node.acknowledged.Load() == 2 })
+}
+
+func TestAFollowerIsNamedByTheEnvironment(t *testing.T) {
+	t.Setenv("REVOLVE_INSTANCE", "pod")
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	var instance atomic.Value
+	client := serve(t, func(_ http.ResponseWriter, r *http.Request) {
+		instance.Store(r.Header.Get("Revolve-Instance"))
+		stop()
+	})
+	expect(t, client.Follow(ctx, FollowOptions{}, nil) != nil, true)
+	expect(t, instance.Load().(string), "pod")
+}
+
 func TestARotationIsNotAcknowledgedUntilItsLoginIsRead(t *testing.T) {
 	node, watcher := watchScriptedNode(t)
 	node.refusesReads.Store(true)
@@ -168,7 +199,7 @@ func (emptyConn) Ping(ctx context.Context) error                    { return sle
 type scriptedNode struct {
 	latest                             atomic.Pointer[Event]
 	basis                              atomic.Value
-	refusesReads                       atomic.Bool
+	refusesReads, lacksSecret          atomic.Bool
 	polls, reads, acknowledged, failed atomic.Uint64
 }
 
@@ -199,6 +230,9 @@ func watchWithoutPool(t *testing.T, revision uint64) (*scriptedNode, *Watcher) {
 			response = Secret{Version: event.Version}
 			if node.reads.Add(1); node.refusesReads.Load() {
 				w.WriteHeader(http.StatusInternalServerError)
+			} else if node.lacksSecret.Load() {
+				w.WriteHeader(http.StatusConflict)
+				response = map[string]string{"code": CodeNoSecret, "message": "none"}
 			}
 		case "acknowledgements":
 			var receipt acknowledgeRequest

@@ -16,7 +16,19 @@ def test_a_long_query_does_not_delay_a_revocation(app, service, postgres):
         eventually(lambda: service.query() == app.login()["username"])
         hold = app.revoke("hold")
         app.wait_for_acknowledgement(hold["revisions"][0])
+    # Only the new version is on hold.
+    assert blocked.result() == old["username"]
+
+
+def test_a_hold_cancels_a_running_query(app, service, postgres):
+    """PostgreSQL does not notice a closed socket during a query, which could still commit."""
+    user = service.query()
+    with ThreadPoolExecutor() as executor, postgres.blocking_order():
+        blocked = executor.submit(service.query, BLOCKED_ORDER)
+        eventually(lambda: "advisory" in postgres.sessions(user))
+        app.wait_for_acknowledgement(app.revoke("hold")["revisions"][0])
         assert blocked.result() is None
+        eventually(lambda: "advisory" not in postgres.sessions(user), timeout_s=5)
 
 
 def test_a_login_that_does_not_work_is_reported_and_not_used(app, service):

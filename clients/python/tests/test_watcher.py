@@ -28,6 +28,7 @@ class Node:
         self.instances: set[str] = set()
         self.receipts: set[tuple[str, int, int]] = set()
         self.basis = ""
+        self.has_secret = True
         self.publish(0, "rotated", 1)
 
     def publish(self, revision: int, kind: str, version: int) -> None:
@@ -39,13 +40,15 @@ class Node:
         match request.url.path.split("/")[-1]:
             case "secret":
                 self.reads += 1
+                if not self.has_secret:
+                    return httpx.Response(409, json={"code": "no_secret", "message": "none"})
                 return httpx.Response(500 if self.refuses_reads else 200, json=event)
             case "feed":
                 self.polls += 1
-                self.instances.add(request.headers["revolve-instance"])
+                self.instances.add(request.headers.get("revolve-instance", ""))
             case "acknowledgements":
                 receipt = json.loads(request.content)
-                self.basis = receipt["detail"]
+                self.basis = receipt.get("detail", "")
                 self.receipts |= {(receipt["stage"], it["first"], it["last"]) for it in receipt["ranges"]}
                 self.acknowledged = receipt["ranges"][-1]["last"]
         return httpx.Response(200, json=event | {"events": [event], "versions": [event], "upTo": event["revision"]})
@@ -125,6 +128,33 @@ def test_a_revocation_applies_during_a_drain_even_if_reads_fail(node: Node, watc
     first.release()
     second.release()
     eventually(lambda: node.acknowledged == 2)
+
+
+def test_revoking_the_new_version_does_not_interrupt_the_old_one(node: Node, watcher: Watcher) -> None:
+    first = watcher.acquire_login("db")
+    node.publish(1, "rotated", 2)
+    eventually(lambda: first.is_retired)
+    second, reads = watcher.acquire_login("db"), node.reads
+    node.has_secret = False
+    node.publish(2, "revoked", 2)
+    eventually(lambda: node.reads > reads)
+    polls = node.polls
+    eventually(lambda: node.polls > polls)
+    assert (first.is_revoked, second.is_revoked) == (False, True)
+    second.release()
+    eventually(lambda: node.receipts)
+    assert node.receipts == {("enforced", 2, 2)}
+
+
+@pytest.mark.parametrize(("instance", "expected"), [(None, "pod"), ("own", "own")])
+def test_a_follower_is_named_by_the_environment(
+    node: Node, monkeypatch: pytest.MonkeyPatch, instance: str | None, expected: str
+) -> None:
+    monkeypatch.setenv("REVOLVE_INSTANCE", "pod")
+    node.publish(1, "rotated", 2)
+    with Client("https://node.invalid", token="token") as client:
+        next(client.follow(instance=instance))
+    assert node.instances == {expected}
 
 
 def test_a_rotation_is_not_acknowledged_until_its_login_is_read(node: Node, watcher: Watcher) -> None:

@@ -19,6 +19,9 @@ async function watch(context: TestContext, revision = 0) {
   const fetch = async (url: string, init: RequestInit) => {
     const { latest } = node;
     if (url.endsWith("/secret")) {
+      if (latest.reasonCode === "hold") {
+        return Response.json({ code: "no_secret", message: "none" }, { status: 409 });
+      }
       return Response.json(latest, { status: node.refusesReads ? 500 : 200 });
     }
     if (url.endsWith("/acknowledgements")) {
@@ -54,6 +57,37 @@ test("a revocation applies during a drain, even if reads fail", async (context) 
   first.release();
   second.release();
   await until(() => node.acknowledged === 2);
+});
+
+test("holding the new version does not interrupt the old one", async (context) => {
+  const { node, watcher, receipts } = await watch(context);
+  const interrupted = new Set<number>();
+  const first = watcher.acquireLogin("orders-db", () => interrupted.add(1));
+  node.latest = event({ version: 2 });
+  await until(first.isRetired);
+  const second = watcher.acquireLogin("orders-db", () => interrupted.add(2));
+  node.latest = event({ kind: "credential-revoked", reasonCode: "hold", revision: 2, version: 2 });
+  await until(() => node.errors > 0);
+  assert.deepEqual([...interrupted], [2]);
+  second.release();
+  await until(() => receipts.size > 0);
+  assert.deepEqual([...receipts], ["enforced 2-2"]);
+});
+
+test("a follower is named by the environment", async (context) => {
+  process.env.REVOLVE_INSTANCE = "pod";
+  context.after(() => delete process.env.REVOLVE_INSTANCE);
+  const names: (string | null)[] = [];
+  const fetch = async (_url: string, init: RequestInit) => {
+    names.push(new Headers(init.headers).get("revolve-instance"));
+    return Response.json({ events: [event({})], upTo: 1, at: new Date() });
+  };
+  for (const options of [{}, { instance: "own" }]) {
+    for await (const _update of new Client({ ...OPTIONS, fetch }).follow(options)) {
+      break;
+    }
+  }
+  assert.deepEqual(names, ["pod", "own"]);
 });
 
 test("a rotation is not acknowledged until its login is read", async (context) => {
