@@ -17,7 +17,7 @@ tested: {against: server, source: Consul 1.7}
 params:
   url: {help: "The URL of Consul's HTTP API, such as `https://consul.example.com:8501`."}
   account_type: {help: What the account names., choices: [role, policy], default: role}
-  description: {help: The description of new tokens., default: Rotated by Revolve, pattern: ".+"}
+  description: {help: The description of new tokens. Credentials that share a role or policy need different descriptions., default: Rotated by Revolve, pattern: ".+"}
 access:
   token: {help: The secret ID of Revolve's token.}
 hosts: ["{{ params.url }}"]

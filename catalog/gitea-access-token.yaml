@@ -6,6 +6,7 @@ rights:
   - The password of an administrator, or of the user whose tokens are rotated. That account cannot have two-factor authentication.
 notes:
   - All tokens of the user count as the credential's. With `name_prefix`, only those whose names start with it do, and others are left alone.
+  - If credentials share a user, no prefix may be the start of another, as `ci-` is of `ci-prod-`.
   - A token with another name can still be adopted, but its last use does not hold the overlap.
   - Gitea's tokens do not expire. Older versions of Gitea do not report their last use.
 tested: {against: server, source: Gitea 1.25}
@@ -42,6 +43,7 @@ list:
       paging: {items: body, more: "body and offset + body | length < headers['x-total-count'] | int"}
       errors:
         - {when: status == 404, class: rejected, message: "Gitea has no user `{{ account }}`"}
+        - {when: status == 307, class: rejected, message: "Gitea redirects the request: check the URL, and whether `{{ account }}` was renamed"}
   items: items
   where: item.name is startingwith(params.name_prefix or '')
   id: item.id
@@ -52,7 +54,7 @@ describe:
   requests:
     - *list
     - set: {found: "items | selectattr('id', 'eq', id | int) | first"}
-  where: found
+  where: found and (not password or found.token_last_eight == password[-8:])
   rights: {scopes: found.scopes}
 
 identify:
@@ -72,4 +74,10 @@ probe:
 
 retire:
   requests:
-    - {method: DELETE, url: "{{ params.url }}/api/v1/users/{{ account }}/tokens/{{ id }}"}
+    # After a restore of Gitea, another token can have this id.
+    - {<<: *list, when: password, errors: []}
+    - when: >-
+        not password
+        or not (items | selectattr('id', 'eq', id | int) | rejectattr('token_last_eight', 'eq', password[-8:]) | list)
+      method: DELETE
+      url: "{{ params.url }}/api/v1/users/{{ account }}/tokens/{{ id }}"

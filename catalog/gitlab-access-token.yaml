@@ -97,5 +97,13 @@ probe:
 
 retire:
   requests:
-    - url: *token
-    - {when: not body.revoked, method: DELETE, url: *token}
+    - {url: *token, name: found}
+    # After a restore of GitLab, another token can have this id, even the replacement. One with another name is an adopted
+    # token only if the value works.
+    - when: password and not body.revoked and body.name != account
+      url: *self
+      auth: {headers: {PRIVATE-TOKEN: "{{ password }}"}}
+      success: status in [200, 401, 403]
+    - when: not found.body.revoked and status != 401 and not (survivor and survivor.id == id)
+      method: DELETE
+      url: *token

@@ -68,4 +68,11 @@ probe:
 
 retire:
   requests:
-    - {method: DELETE, url: "{{ params.url }}/api/serviceaccounts/{{ params.service_account_id }}/tokens/{{ id }}"}
+    # After a restore of Grafana, another token can have this id, even the replacement.
+    - url: *tokens
+      set: {found: "body | selectattr('id', 'eq', id | int) | first | default(none)"}
+    - when: >-
+        not (survivor and survivor.id == id)
+        and (not found or found.name == account or found.name is startingwith(account ~ ' (revolve '))
+      method: DELETE
+      url: "{{ params.url }}/api/serviceaccounts/{{ params.service_account_id }}/tokens/{{ id }}"

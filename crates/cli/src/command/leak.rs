@@ -6,16 +6,21 @@ mod revoke;
 mod rules;
 mod unmanaged;
 
+use std::collections::BTreeSet;
+
 use api::v1::{GetLeakRequest, ListLeaksRequest};
 use clap::{
     Subcommand,
     error::{ContextKind, ErrorKind},
 };
+use provider_sdk::target::find_target_kind;
 use revolve_client::Client;
 
+use super::readers::fetch_target;
 use crate::{
     app::App,
     exit::{CommandError, CommandResult, ExitKind},
+    output::Output,
     show::leak::LeakView,
 };
 
@@ -47,7 +52,10 @@ pub async fn run(app: &App, verb: LeakCommand) -> CommandResult {
         LeakCommand::List { limit } => list(app, limit).await,
         LeakCommand::Get { id } => {
             check_leak_id(&id)?;
-            app.output.print_view(&fetch_leak(&app.client()?, id).await?)?;
+            let client = app.client()?;
+            let leak = fetch_leak(&client, id).await?;
+            app.output.print_view(&leak)?;
+            note_surviving_sessions(&app.output, &client, &[leak]).await;
             Ok(ExitKind::Done)
         }
         LeakCommand::Rules(args) => rules::run(&args),
@@ -86,6 +94,29 @@ async fn list(app: &App, limit: u32) -> CommandResult {
             super::note_if_truncated(app, &request.page_token);
             return Ok(ExitKind::Done);
         }
+    }
+}
+
+/// An incident closes when its value is refused, which says nothing about the access that the value has already given.
+async fn note_surviving_sessions(output: &Output, client: &Client, leaks: &[LeakView]) {
+    let secrets =
+        leaks.iter().filter(|leak| leak.0.refused_at_ms > 0).filter_map(|leak| leak.0.secret.as_ref());
+    let targets: BTreeSet<String> = secrets.map(|secret| secret.target.clone()).collect();
+    for name in targets {
+        if name.is_empty() {
+            continue;
+        }
+        // The token may not be allowed to read the target.
+        let target = fetch_target(client, &name).await;
+        let ability = match target.as_ref().and_then(|target| find_target_kind(&target.provider).ok()) {
+            Some(kind) if kind.can_list_sessions() => continue,
+            Some(_) => "cannot",
+            None => "may be unable to",
+        };
+        output.print_note(&format!(
+            "note: Revolve {ability} verify the end of sessions at target `{name}`, so a session or token that \
+             was obtained with the leaked value can outlive it; end those at the target"
+        ));
     }
 }
 

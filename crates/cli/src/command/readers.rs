@@ -104,7 +104,7 @@ pub async fn print_protection(
     }
 }
 
-async fn fetch_target(client: &Client, name: &str) -> Option<Target> {
+pub async fn fetch_target(client: &Client, name: &str) -> Option<Target> {
     let request = v1::GetResourceRequest { kind: v1::ResourceKind::Target.into(), name: name.to_owned() };
     let resource = client.resource(request).await.ok()?.resource?;
     let Some(Message::Target(target)) = resource.kind else { return None };

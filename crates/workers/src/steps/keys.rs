@@ -79,7 +79,7 @@ fn describe_unrecorded(
     let advice = if rules.keeps_last && known.is_empty() {
         "the target does not delete the last one, so take one over with `adoptPassword`"
     } else {
-        "remove them at the target"
+        "check that no application or other credential uses them, and remove them at the target"
     };
     (!unrecorded.is_empty()).then(|| PreflightIssue {
         severity: IssueSeverity::Missing,

@@ -214,6 +214,11 @@ impl LeakLookup {
             }
             (found, working) => format!("Found {found} secrets, of which {working} may still work."),
         });
+        if self.matches.iter().any(|found| !found.may_work() && !found.secret.target.is_empty()) {
+            output.print_note(
+                "A restore of the target can bring back an ended value. After one, try the value there yourself.",
+            );
+        }
         if let Some(counts) = self.counts.filter(|counts| counts.unmatched_findings > 0) {
             output.print_note(&format!(
                 "Findings without a match: {} of {}. A scanner may report only a part of a value, so check those files too.",

@@ -12,6 +12,7 @@ use super::{
     check::{BatchProgress, LeakLookup, print_result, wait_for_budget},
     check_leak_id, fetch_leak,
     input::InputArgs,
+    note_surviving_sessions,
     unmanaged::{IssuerArgs, IssuerAudit, IssuerPlan},
 };
 use crate::{
@@ -144,6 +145,7 @@ impl RevokeLeaksArgs {
         let timelines: String = leaks.iter().map(|leak| leak.render_text(output)).collect();
         print_result(output, &LeakResponse { leaks, lookup }, &(lookup.render_unmanaged() + &timelines))?;
         followed?;
+        note_surviving_sessions(output, client, leaks).await;
         Ok(leaks.iter().any(|leak| !leak.is_closed() && !leak.is_responding()))
     }
 
