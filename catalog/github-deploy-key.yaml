@@ -113,4 +113,6 @@ probe:
 
 retire:
   requests:
-    - {method: DELETE, url: *key}
+    # After a restore of GitHub Enterprise Server, another key can have this id.
+    - {when: public_key, url: *key}
+    - {when: not public_key or public_key is startingwith(body.key), method: DELETE, url: *key}

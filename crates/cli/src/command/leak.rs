@@ -97,7 +97,7 @@ async fn list(app: &App, limit: u32) -> CommandResult {
     }
 }
 
-/// An incident closes when its value is refused, which says nothing about the access that the value has already given.
+/// An incident closes when its value is refused, although access that it has given may remain.
 async fn note_surviving_sessions(output: &Output, client: &Client, leaks: &[LeakView]) {
     let secrets =
         leaks.iter().filter(|leak| leak.0.refused_at_ms > 0).filter_map(|leak| leak.0.secret.as_ref());
@@ -114,8 +114,8 @@ async fn note_surviving_sessions(output: &Output, client: &Client, leaks: &[Leak
             None => "may be unable to",
         };
         output.print_note(&format!(
-            "note: Revolve {ability} verify the end of sessions at target `{name}`, so a session or token that \
-             was obtained with the leaked value can outlive it; end those at the target"
+            "note: Revolve {ability} verify the end of sessions at target `{name}`, so a session or token \
+             that was obtained with the leaked value can outlive it; end those at the target"
         ));
     }
 }

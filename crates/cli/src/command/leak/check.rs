@@ -216,7 +216,7 @@ impl LeakLookup {
         });
         if self.matches.iter().any(|found| !found.may_work() && !found.secret.target.is_empty()) {
             output.print_note(
-                "A restore of the target can bring back an ended value. After one, try the value there yourself.",
+                "A restore of the target can bring back an ended value. After one, test it yourself.",
             );
         }
         if let Some(counts) = self.counts.filter(|counts| counts.unmatched_findings > 0) {
