@@ -1,6 +1,7 @@
 package revolve
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -16,7 +17,8 @@ type Handler func(context.Context, Update) error
 type FollowOptions struct {
 	// PlaceFile keeps the position across restarts. Without it, following starts at the oldest event.
 	PlaceFile string
-	// Instance names this process, so that rotations wait for it. Call [Client.Leave] on a clean shutdown.
+	// Instance names this process (REVOLVE_INSTANCE), so that rotations and revocations wait for it. It is needed if the
+	// consumer has several instances. Call [Client.Leave] on a clean shutdown.
 	Instance string
 	// KeyRings confirms that the handler reloads its key rings for every update. A consumer of a key ring must set it.
 	KeyRings bool
@@ -27,7 +29,7 @@ type FollowOptions struct {
 //
 // It waits for an unavailable cluster, and returns only the error of ctx, or one that a retry cannot fix.
 func (c *Client) Follow(ctx context.Context, options FollowOptions, handler Handler) error {
-	feed, err := c.newFeed(options.Instance)
+	feed, err := c.newFeed(cmp.Or(options.Instance, os.Getenv("REVOLVE_INSTANCE")))
 	if err != nil {
 		return err
 	}

@@ -127,6 +127,8 @@ func (w *Watcher) run(ctx context.Context) {
 		err := w.readOutdated(ctx)
 		if len(w.pending) > 0 && w.awaitDrain(ctx) {
 			err = errors.Join(err, w.acknowledge(ctx))
+		} else if !w.hasRevokedConnections() {
+			err = errors.Join(err, w.acknowledgeRevocations(ctx))
 		}
 		if err != nil && w.feed.backOff(ctx, err) != nil {
 			return
@@ -201,8 +203,8 @@ func (w *Watcher) readLogin(ctx context.Context, credential string) error {
 	next := newLogin(secret, nil)
 	switch {
 	case ErrorCode(err) == CodeNoSecret:
+		// An older version may still be valid. Each revoked one has its own event.
 		w.replaceLogin(credential, newLogin(Secret{}, err))
-		w.revoke(credential, func(uint32) bool { return true })
 		return nil
 	case err != nil, current.err == nil && secret.Version == current.secret.Version:
 		return err
@@ -286,6 +288,24 @@ func (w *Watcher) acknowledge(ctx context.Context) error {
 	return errors.Join(failures, err)
 }
 
+// acknowledgeRevocations sends a receipt for the updates that need no login, while other versions are still draining.
+func (w *Watcher) acknowledgeRevocations(ctx context.Context) error {
+	var ranges []revisionRange
+	for _, update := range w.pending {
+		if len(update.needs) == 0 && len(ranges) < maxAcknowledgedRanges {
+			ranges = append(ranges, update.revisions)
+		}
+	}
+	if len(ranges) == 0 {
+		return nil
+	}
+	err := w.feed.sendReceipt(ctx, "enforced", "pool-closed", ranges...)
+	if err == nil {
+		w.pending = slices.DeleteFunc(w.pending, func(update pendingUpdate) bool { return slices.Contains(ranges, update.revisions) })
+	}
+	return err
+}
+
 // verifyPending tries the logins that the pending updates need, and returns the updates that must still wait.
 func (w *Watcher) verifyPending(ctx context.Context) (blocked []revisionRange, failures error) {
 	for credential, current := range w.logins {
@@ -342,4 +362,15 @@ func (w *Watcher) countOldConnections() (count int) {
 		}
 	}
 	return count
+}
+
+func (w *Watcher) hasRevokedConnections() bool {
+	w.mutex.Lock()
+	defer w.mutex.Unlock()
+	for ref := range w.refs {
+		if ref.revoked.Err() != nil {
+			return true
+		}
+	}
+	return false
 }

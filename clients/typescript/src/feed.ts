@@ -26,7 +26,7 @@ export interface FollowOptions {
    * the oldest retained event.
    */
   place?: Place;
-  /** The name of this instance, when the consumer has several. Call `leave` with it on a clean shutdown. */
+  /** Needed with several instances; defaults to `REVOLVE_INSTANCE`. Call `leave` with it on a clean shutdown. */
   instance?: string;
   /** Stop after this many updates. */
   maxEvents?: number;
@@ -100,7 +100,8 @@ export class Feed {
     defaults: FeedDefaults = { acknowledges: true, needsSnapshot: false, pollSeconds: POLL_SECONDS },
   ) {
     this.#transport = transport;
-    this.#options = options;
+    const instance = options.instance || globalThis.process?.env.REVOLVE_INSTANCE || "";
+    this.#options = { ...options, instance };
     const patience = options.untilCaughtUp ? CAUGHT_UP_PATIENCE_MS : Number.POSITIVE_INFINITY;
     this.#patienceMs = options.patienceMs ?? patience;
     this.#acknowledges = defaults.acknowledges && options.observe === undefined;
@@ -109,7 +110,6 @@ export class Feed {
     this.#observeQuery = observeQuery(options.observe);
     // Rotations wait for every instance that polls under its name, so a run that stops by itself omits the name.
     const keepsRunning = this.#acknowledges && !options.untilCaughtUp && options.maxEvents === undefined;
-    const { instance = "" } = options;
     const instanceHeader = keepsRunning && /^[ -~]+$/.test(instance) ? { "revolve-instance": instance } : {};
     const keyRings = options.keyRings && KEY_RING_HEADERS;
     this.#headers = { "revolve-renew-token": "1", ...instanceHeader, ...keyRings, ...defaults.headers };

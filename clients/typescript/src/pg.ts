@@ -1,9 +1,15 @@
 /** A pool for node-postgres that follows a credential. Needs the package `pg`. */
+import { Buffer } from "node:buffer";
+import { connect } from "node:net";
 import process from "node:process";
 import pg from "pg";
 import type { Secret } from "./client.js";
 import { REQUEST_TIMEOUT_MS } from "./transport.js";
 import type { LoginRef, Watcher } from "./watcher.js";
+
+/** How long a revocation waits for the database to cancel a query. */
+const CANCEL_MS = 2_000;
+const CANCEL_REQUEST_CODE = 80_877_102;
 
 /** Creates a pool that logs in with the watcher's current login, and closes connections with an old one once they are idle. */
 export function createPool(watcher: Watcher, credential: string, config: Omit<pg.PoolConfig, "Client"> = {}): pg.Pool {
@@ -13,10 +19,14 @@ export function createPool(watcher: Watcher, credential: string, config: Omit<pg
     // @ts-expect-error The pool uses only the overload with a callback.
     override connect(callback: (error: unknown) => void): void {
       try {
-        const login = watcher.acquireLogin(credential, () => interrupt(this));
+        let cancelled = Promise.resolve();
+        const login = watcher.acquireLogin(credential, () => {
+          cancelled = cancelQuery(this);
+          interrupt(this);
+        });
         logins.set(this, login);
         setLogin(this, login.secret);
-        this.once("end", login.release);
+        this.once("end", () => cancelled.then(login.release));
         super.connect((error: unknown) => {
           if (error) {
             login.release();
@@ -66,6 +76,30 @@ async function checkLogin(config: pg.ClientConfig, secret: Secret): Promise<void
   } finally {
     await client.end();
   }
+}
+
+/** PostgreSQL does not notice a closed socket during a query, which could still commit. */
+function cancelQuery(client: Pick<pg.Client, "host" | "port">): Promise<void> {
+  const { host, port } = client;
+  const words: unknown[] = [
+    16,
+    CANCEL_REQUEST_CODE,
+    Reflect.get(client, "processID"),
+    Reflect.get(client, "secretKey"),
+  ];
+  if (!words.every((word) => typeof word === "number")) {
+    return Promise.resolve();
+  }
+  const request = Buffer.alloc(16);
+  for (const [index, word] of words.entries()) {
+    request.writeInt32BE(word, 4 * index);
+  }
+  const socket = host.startsWith("/") ? connect(`${host}/.s.PGSQL.${port}`) : connect(port, host);
+  socket.setTimeout(CANCEL_MS, () => socket.destroy(new Error("timed out")));
+  socket.on("error", (error) => console.warn(`revolve-client: failed to cancel a revoked login's query: ${error}`));
+  socket.resume().write(request);
+  // The server closes the socket once it has passed the request on.
+  return new Promise((resolve) => socket.once("close", () => resolve()));
 }
 
 function interrupt(client: NodeJS.EventEmitter & Pick<pg.Client, "connection">): void {

@@ -27,7 +27,7 @@ export interface RevocationSetOptions {
    * nothing but check this set: acknowledging a rotation also asserts that the consumer no longer uses the old version.
    */
   acknowledge?: boolean;
-  /** The name of this instance, when the consumer has several. */
+  /** Needed if the consumer has several instances; defaults to `REVOLVE_INSTANCE`. */
   instance?: string;
 }
 

@@ -10,6 +10,9 @@ const MAX_RECEIPT_RANGES = 1_024;
 const POOL_WAIT_MS = 60_000;
 const openInstances = new Map<string, Watcher>();
 
+/** A range of revisions, with the credentials whose login must work before it is acknowledged. */
+type PendingUpdate = { range: Range; needs: string[] };
+
 /** The options of `Client.watch`. */
 export interface WatchOptions {
   /** Must be unique in the consumer. Defaults to `REVOLVE_INSTANCE`, or else to a generated name. */
@@ -54,9 +57,9 @@ export class Watcher {
   readonly #startedAt = performance.now();
   /** The open connections, each with the function that interrupts it. */
   readonly #refs = new Map<LoginRef, () => void>();
+  readonly #revoked = new WeakSet<LoginRef>();
   readonly #pools: PoolAdapter[] = [];
-  /** Ranges of revisions, each with the credentials whose login must work before it is acknowledged. */
-  #unacknowledged: { range: Range; needs: string[] }[] = [];
+  #unacknowledged: PendingUpdate[] = [];
   readonly #backoff = new Backoff();
   readonly #stop = new AbortController();
   #following: Promise<void> | undefined;
@@ -175,8 +178,14 @@ export class Watcher {
       }
       const results = await Promise.all([...this.#outdated].map((name) => this.#reread(feed, name)));
       const delaysMs = results.filter((delayMs) => delayMs !== undefined);
-      if ((await this.#drain()) && !(await this.#acknowledge(feed))) {
-        delaysMs.push(0);
+      if (await this.#drain()) {
+        if (!(await this.#acknowledge(feed, this.#unacknowledged))) {
+          delaysMs.push(0);
+        }
+      } else if (![...this.#refs.keys()].some((ref) => this.#revoked.has(ref))) {
+        // A revocation does not wait for the connections of another version.
+        const revocations = this.#unacknowledged.filter(({ needs }) => needs.length === 0);
+        await this.#acknowledge(feed, revocations);
       }
       if (delaysMs.length > 0) {
         await sleep(Math.max(this.#backoff.waitMs(), ...delaysMs), this.#stop.signal);
@@ -187,8 +196,8 @@ export class Watcher {
   }
 
   /** Acknowledges the updates that wait for no login, and returns whether none is left. */
-  async #acknowledge(feed: Feed): Promise<boolean> {
-    let ready = this.#unacknowledged;
+  async #acknowledge(feed: Feed, updates: PendingUpdate[]): Promise<boolean> {
+    let ready = updates;
     // This is read first, because a pool that is added after the tests has not tried the login.
     const pooled = new Set(this.#pools.map((pool) => pool.credential));
     for (const name of new Set(ready.flatMap(({ needs }) => needs))) {
@@ -254,7 +263,8 @@ export class Watcher {
       this.#replaceLogin(credential, undefined);
     }
     for (const [ref, interrupt] of this.#refs) {
-      if (ref.credential === credential && matches(ref.secret.version)) {
+      if (ref.credential === credential && matches(ref.secret.version) && !this.#revoked.has(ref)) {
+        this.#revoked.add(ref);
         interrupt();
       }
     }
@@ -277,7 +287,8 @@ export class Watcher {
       if (failure?.code !== NO_SECRET) {
         return failure?.retryAfterMs ?? 0;
       }
-      this.#revoke(credential, () => true);
+      // An older version may still be valid. Each revoked one has its own event.
+      this.#replaceLogin(credential, undefined);
     }
     this.#outdated.delete(credential);
     return undefined;

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import logging
+import os
 import time
 from collections import deque
 from datetime import datetime
@@ -46,7 +47,7 @@ class FollowOptions(TypedDict, total=False):
     place: Place | None
     """Stores the position, such as `FilePlace("place.json")`. Without it, starts at the oldest retained event."""
     instance: str | None
-    """The name of this instance, when the consumer has several. Call `leave` with it on a clean shutdown."""
+    """Needed with several instances; defaults to `REVOLVE_INSTANCE`. Call `leave` with it on a clean shutdown."""
     max_events: int | None
     """Stop after this many updates."""
     until_caught_up: bool
@@ -81,7 +82,7 @@ class Feed:
         self._servers = servers
         self._poll_seconds = poll_seconds
         self._place = options.get("place")
-        self._instance = options.get("instance")
+        self._instance = options.get("instance") or os.getenv("REVOLVE_INSTANCE") or None
         self._remaining_events = options.get("max_events")
         self._until_caught_up = options.get("until_caught_up", False)
         self._patience = options.get("patience", CAUGHT_UP_PATIENCE if self._until_caught_up else None)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import inspect
 import os
 import re
 import socket
@@ -13,7 +14,7 @@ import uuid
 import weakref
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from ._calls import Calls, Secret
@@ -29,6 +30,8 @@ if TYPE_CHECKING:
 
 NO_SECRET = "no_secret"  # noqa: S105
 MAX_RECEIPT_RANGES = 1024
+CANCEL_SECONDS = 2.0
+"""How long a revocation waits for the database to cancel a query."""
 POOL_WAIT_SECONDS = 60.0
 """How long a new watcher waits for a credential's pool, before it treats the credential as used without one."""
 
@@ -46,24 +49,25 @@ class LoginRef:
     evict: Callable[[], object] | None = None
     """Closes the connection if it is idle. The watcher's thread calls it repeatedly from retirement until release."""
     connection: weakref.ref[Any] | None = None
-    """The driver's connection, if it has `fileno` and `closed`, so that a revocation can interrupt it."""
+    """The driver's connection, if it has `fileno`, `closed` and `cancel`, so that a revocation can interrupt it."""
     is_retired: bool = False
     is_revoked: bool = False
     is_released: bool = False
+    _cancellation: tuple[threading.Thread, float] | None = field(default=None, init=False, repr=False)
 
     def interrupt(self) -> bool:
-        """Shut down the connection's socket, which is safe during a query. Returns whether that is possible."""
+        """Cancel the connection's query and shut down its socket, without blocking. Returns whether that is done."""
         connection = self.connection() if self.connection else None
         if connection is None:
             return False
-        try:
-            with socket.socket(fileno=socket.dup(connection.fileno())) as duplicate:
-                # The descriptor of a connection that has closed meanwhile may belong to something else.
-                if not connection.closed:
-                    duplicate.shutdown(socket.SHUT_RDWR)
-        except Exception as error:
-            if not connection.closed and getattr(error, "errno", None) != errno.ENOTCONN:
-                raise
+        if self._cancellation is None:
+            thread = threading.Thread(target=_cancel, args=(connection,), name="revolve-cancel", daemon=True)
+            thread.start()
+            self._cancellation = (thread, time.monotonic() + CANCEL_SECONDS)
+        thread, deadline = self._cancellation
+        if thread.is_alive() and time.monotonic() < deadline:
+            return False
+        _shut_down(connection)
         return True
 
     def release(self) -> None:
@@ -205,8 +209,12 @@ class Watcher:
                 self._apply(update)
             self._evict()
             delays = [await self._reread(feed, credential) for credential in list(self._outdated)]
-            if await self._drain() and not await self._acknowledge(feed):
-                delays.append(0)
+            if await self._drain():
+                if not await self._acknowledge(feed):
+                    delays.append(0)
+            elif not any(ref.is_revoked for ref in self._evict()):
+                # A revocation does not wait for the connections of another version.
+                await self._send_enforced(feed, set(), "pool-closed")
             if retry_afters := [delay for delay in delays if delay is not None]:
                 await asyncio.sleep(max(self._backoff.next_delay(), *retry_afters))
             elif feed.refreshed_at is not None:
@@ -218,14 +226,17 @@ class Watcher:
         # This is read first, because a pool that is added after the tests has not tried the login.
         without_pool = {name for name in needed if name not in self._last_checks}
         ready = {name for name in needed if await self._verify_current(feed, name)}
-        ranges = [revisions for revisions, names in self._unacknowledged.items() if names <= ready][:MAX_RECEIPT_RANGES]
         # The weaker basis makes the cluster look for the login's use at the target.
-        is_untested = any(self._unacknowledged[revisions] & without_pool for revisions in ranges)
-        basis = "process-alive" if is_untested else "pool-closed"
+        is_untested = any(names <= ready and names & without_pool for names in self._unacknowledged.values())
+        await self._send_enforced(feed, ready, "process-alive" if is_untested else "pool-closed")
+        return not self._unacknowledged
+
+    async def _send_enforced(self, feed: Feed, ready: set[str], basis: str) -> None:
+        """Acknowledge the updates that need only the logins of `ready`."""
+        ranges = [revisions for revisions, names in self._unacknowledged.items() if names <= ready][:MAX_RECEIPT_RANGES]
         if len(ranges) > 0 and await self._transport.run(feed.send_receipt(ranges, basis=basis)):
             for revisions in ranges:
                 del self._unacknowledged[revisions]
-        return not self._unacknowledged
 
     async def _verify_current(self, feed: Feed, credential: str) -> bool:
         """Return whether the newest login is in use and has worked, or there is nothing to try."""
@@ -270,7 +281,8 @@ class Watcher:
             if error.code != NO_SECRET:
                 logger.warning("failed to update `%s`; retrying: %s", credential, error)
                 return error.retry_after
-            self._revoke(lambda name, _version: name == credential)
+            # An older version may still be valid. Each revoked one has its own event.
+            self._replace_login(credential, None)
         self._outdated.remove(credential)
         return None
 
@@ -310,20 +322,46 @@ class Watcher:
     async def _drain(self) -> bool:
         """Return whether all old connections are closed, and wait up to a second for that."""
         for _ in range(10):
-            if self._evict() == 0:
+            if not self._evict():
                 return True
             await asyncio.sleep(0.1)
         logger.debug("waiting for connections with an old login to close")
         return False
 
-    def _evict(self) -> int:
-        """Close the old connections that are idle or revoked, and return how many are left."""
+    def _evict(self) -> list[LoginRef]:
+        """Close the old connections that are idle or revoked, and return those that are left."""
         with self._lock:
             old = [ref for ref in self._refs if ref.is_retired and not ref.is_released]
         for ref in old:
             if ref.evict:
                 ref.evict()
-        return sum(not (ref.is_released or (ref.is_revoked and ref.interrupt())) for ref in old)
+        return [ref for ref in old if not (ref.is_released or (ref.is_revoked and ref.interrupt()))]
+
+
+def _cancel(connection: Any) -> None:  # noqa: ANN401
+    """PostgreSQL does not notice a closed socket during a query, which could still commit."""
+    try:
+        has_timeout = hasattr(connection, "cancel_safe")
+        result = connection.cancel_safe(timeout=CANCEL_SECONDS) if has_timeout else connection.cancel()
+        if inspect.iscoroutine(result):
+            asyncio.run(result)
+        # The application must have no time to repeat the query.
+        _shut_down(connection)
+    except Exception as error:
+        if not connection.closed:
+            logger.warning("failed to cancel the query of a revoked login: %s", error)
+
+
+def _shut_down(connection: Any) -> None:  # noqa: ANN401
+    """Unlike closing the connection, this is safe during a query."""
+    try:
+        with socket.socket(fileno=socket.dup(connection.fileno())) as duplicate:
+            # The descriptor of a connection that has closed meanwhile may belong to something else.
+            if not connection.closed:
+                duplicate.shutdown(socket.SHUT_RDWR)
+    except Exception as error:
+        if not connection.closed and getattr(error, "errno", None) != errno.ENOTCONN:
+            raise
 
 
 def with_login(arguments: dict[str, Any], secret: Secret) -> dict[str, Any]:

@@ -8,6 +8,7 @@ import java.sql.SQLFeatureNotSupportedException;
 import java.sql.SQLTransientConnectionException;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.function.LongPredicate;
@@ -19,6 +20,8 @@ final class Connector implements DataSource {
     private final DataSource driver;
     private final String credential;
     private final Map<Connection, Long> versions = new ConcurrentHashMap<>();
+    /** The connections of revoked versions that are not closed yet. */
+    private final Set<Connection> revoked = ConcurrentHashMap.newKeySet();
     /** The versions of the connections that are being opened. */
     private final List<Long> opening = new CopyOnWriteArrayList<>();
     /** Null while the credential has no valid version. */
@@ -60,23 +63,46 @@ final class Connector implements DataSource {
         }
     }
 
+    /** Opens no more connections with these versions. */
+    synchronized void withdraw(LongPredicate isWithdrawn) {
+        if (current != null && isWithdrawn.test(current.version())) {
+            current = null;
+            Transport.LOG.log(Level.WARNING, "`{0}` is revoked or on hold; closing its connections", credential);
+        }
+    }
+
     /** Stops using these versions, and aborts their connections even during a query. */
     void revoke(LongPredicate isRevoked) {
-        synchronized (this) {
-            if (current != null && isRevoked.test(current.version())) {
-                current = null;
-                Transport.LOG.log(Level.WARNING, "`{0}` is revoked or on hold; closing its connections", credential);
-            }
-        }
+        withdraw(isRevoked);
         versions.forEach((connection, version) -> {
             try {
                 if (isRevoked.test(version)) {
+                    revoked.add(connection);
+                    cancelQuery(connection);
                     connection.abort(Runnable::run);
                 }
             } catch (SQLException error) {
                 Transport.LOG.log(Level.WARNING, "failed to abort a connection; waiting for it to close", error);
             }
         });
+    }
+
+    /** PostgreSQL does not notice a closed socket during a query, which could still commit. */
+    private static void cancelQuery(Connection connection) throws SQLException {
+        if (connection.isClosed() || !connection.getClass().getName().startsWith("org.postgresql.")) {
+            return;
+        }
+        try {
+            // JDBC can cancel only a statement, and the driver is not a dependency.
+            connection.getClass().getMethod("cancelQuery").invoke(connection);
+        } catch (ReflectiveOperationException error) {
+            Transport.LOG.log(Level.WARNING, "failed to cancel the query of a revoked login", error);
+        }
+    }
+
+    boolean hasClosedRevoked() throws SQLException {
+        forgetClosed();
+        return opening.stream().allMatch(this::isCurrent) && revoked.isEmpty();
     }
 
     boolean isDrained() throws SQLException {
@@ -166,5 +192,6 @@ final class Connector implements DataSource {
                 versions.remove(connection);
             }
         }
+        revoked.retainAll(versions.keySet());
     }
 }

@@ -185,7 +185,8 @@ public class RevolveDataSource extends HikariDataSource {
             if (!error.code().equals("no_secret")) {
                 throw error;
             }
-            connector.revoke(version -> true);
+            // An older version may still be valid. Each revoked one has its own event.
+            connector.withdraw(version -> true);
         }
         needsLogin = false;
         evictConnections();
@@ -198,10 +199,14 @@ public class RevolveDataSource extends HikariDataSource {
     }
 
     private void acknowledgeIfDrained(Predicate<Update> isEnforced) throws SQLException, InterruptedException {
-        if (connector.isDrained()) {
-            pending.stream().filter(isEnforced).forEach(feed::markEnforced);
-            pending.removeIf(isEnforced);
-        } else if (System.nanoTime() - evictedAt > EVICTION_INTERVAL.toNanos()) {
+        boolean isDrained = connector.isDrained();
+        if (isDrained || connector.hasClosedRevoked()) {
+            // A revocation does not wait for the connections of another version.
+            Predicate<Update> isDone = isDrained ? isEnforced : RevolveDataSource::isRevocation;
+            pending.stream().filter(isDone).forEach(feed::markEnforced);
+            pending.removeIf(isDone);
+        }
+        if (!isDrained && System.nanoTime() - evictedAt > EVICTION_INTERVAL.toNanos()) {
             // An eviction misses a connection that HikariCP is still setting up.
             evictConnections();
         }
