@@ -189,7 +189,7 @@ async fn ended_grant_that_a_restored_server_brings_back_is_removed_and_other_use
 /// Issues a lease, ends it, and waits until its user is removed.
 async fn user_of_ended_lease(stage: &Stage) -> String {
     let identity = harness::stage::identity().name;
-    let template = v1::LeaseTemplate {
+    let template = proto::LeaseTemplate {
         name: "extract".into(),
         target: TARGET.into(),
         role: GROUP.into(),
@@ -197,9 +197,9 @@ async fn user_of_ended_lease(stage: &Stage) -> String {
         identities: vec![identity.clone()],
         ..Default::default()
     };
-    let apply = v1::ApplyRequest { resources: vec![template.into()], ..Default::default() };
+    let apply = proto::ApplyRequest { resources: vec![template.into()], ..Default::default() };
     stage.client.apply_resources(apply).await.unwrap();
-    let issue = v1::IssueLeaseRequest {
+    let issue = proto::IssueLeaseRequest {
         identity,
         target: TARGET.into(),
         role: GROUP.into(),
@@ -207,10 +207,10 @@ async fn user_of_ended_lease(stage: &Stage) -> String {
         ..Default::default()
     };
     let user = stage.client.issue_lease(issue).await.unwrap().username;
-    let end = v1::EndLeasesRequest { task: "nightly".into(), reason: "done".into(), ..Default::default() };
+    let end = proto::EndLeasesRequest { task: "nightly".into(), reason: "done".into(), ..Default::default() };
     stage.client.end_leases(end).await.unwrap();
     eventually("the lease to be finished", WITHIN, async || {
-        let open = v1::ListLeasesRequest { open_only: true, ..Default::default() };
+        let open = proto::ListLeasesRequest { open_only: true, ..Default::default() };
         stage.client.list_leases(open).await.is_ok_and(|page| page.leases.is_empty())
     })
     .await;
