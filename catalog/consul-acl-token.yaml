@@ -8,7 +8,7 @@ notes:
   - Tokens with exactly this `description` that list this role or policy last count as the credential's, as does an adopted one.
   - A token that has both roles and policies needs `(by role)` or `(by policy)` after its description to count. Revolve adds that.
   - New tokens get this role or policy, and inherit the others, the identities and the locality. Namespaces and partitions are not covered.
-  - In a comparison of rights, `account_type` is `none` for a token that has lost this role or policy.
+  - In a comparison of rights, `linked_as` is `none` for a token that has lost this role or policy.
   - New tokens do not expire. Consul does not report when a token was last used.
   - >-
     A refusal is proven at `url`. Other agents can accept a deleted token until their cache expires (`acl.token_ttl`, by default 30 seconds),
@@ -17,7 +17,7 @@ tested: {against: server, source: Consul 1.7}
 
 params:
   url: {help: "The URL of Consul's HTTP API, such as `https://consul.example.com:8501`."}
-  account_type: {help: What the account names., choices: [role, policy], default: role, right: params.account_type}
+  account_type: {help: What the account names., choices: [role, policy], default: role}
   description: {help: The description of new tokens. Credentials that share a role or policy need different descriptions., default: Rotated by Revolve, pattern: ".+"}
 access:
   token: {help: The secret ID of Revolve's token.}
@@ -78,7 +78,7 @@ describe:
       success: status in [200, 404] or (status == 403 and 'ACL not found' in text)
   where: status == 200
   rights:
-    account_type: >-
+    linked_as: >-
       params.account_type
       if account in ((body['Roles' if params.account_type == 'role' else 'Policies'] or []) | map(attribute='Name') | list)
       else 'none'

@@ -82,7 +82,7 @@ async fn the_old_token_stays_if_the_new_one_cannot_replace_it_after_the_overlap(
     for (account, reason) in [
         ("deleted", "is refused"),
         ("widened", "`other_policies` loses"),
-        ("emptied", "`account_type` is `none`"),
+        ("emptied", "`linked_as` is `none`"),
     ] {
         put("/v1/acl/policy", json!({ "Name": account }));
         let (old, deployment) = (create_token(account), start_single_node().await);
