@@ -283,6 +283,11 @@ pub(crate) fn is_same_person(state: &State, one: &str, other: &str) -> bool {
     state.is_same_person(one, other)
 }
 
+/// Whether a listener of the gate has a fixed password for the credential.
+pub(crate) fn has_fixed_password(state: &State, gate: &ConsumerName, credential: &CredentialName) -> bool {
+    state.passwords_of_gates().any(|(at, password)| at == gate && password.credential == *credential)
+}
+
 pub(crate) fn owner_left_at(state: &State, owner: &str) -> Option<Time> {
     state.departures().get(&owner.to_lowercase()).map(|departure| departure.at)
 }

@@ -123,9 +123,7 @@ impl State {
         let name = &credential.name;
         for gate in self.consumers().values().filter(|consumer| consumer.settings.gate) {
             let has_listener = gate.subscription.covers_credential(name, &credential.target)
-                && self
-                    .passwords_of_gates()
-                    .any(|(at, password)| *at == gate.name && password.credential == *name);
+                && hooks::has_fixed_password(self, &gate.name, name);
             if has_listener || gate.subscription.credentials.contains(name) {
                 let message = format!(
                     "gate `{}` serves credential `{name}`, and its callers would lose their access: \
