@@ -8,16 +8,27 @@ from servers import BLOCKED_ORDER, eventually
 
 
 def test_a_long_query_does_not_delay_a_revocation(app, service, postgres):
+    def is_hold_enforced():
+        receipts = app.cluster.get(f"revocations/{hold['id']}")["receipts"]
+        return any(receipt["consumer"] == app.name and receipt["enforced"] for receipt in receipts)
+
     old = app.login()
     with ThreadPoolExecutor() as executor, postgres.blocking_order():
         blocked = executor.submit(service.query, BLOCKED_ORDER)
         eventually(lambda: "advisory" in postgres.sessions(old["username"]))
         app.wait_for_stage(app.start_rotation(), "drain")
-        eventually(lambda: service.query() == app.login()["username"])
+        new, rotated = app.login(), app.last_revision()
+        eventually(lambda: service.query() == new["username"])
         hold = app.revoke("hold")
-        app.wait_for_acknowledgement(hold["revisions"][0])
+        # `enforcedUpTo` cannot show this receipt yet, because it stops before the rotation that is still draining.
+        eventually(is_hold_enforced)
+        assert service.query() is None
+        eventually(lambda: not postgres.sessions(new["username"]), timeout_s=5)
+        assert not app.proxy.receipts(rotated)
+        assert not blocked.done()
     # Only the new version is on hold.
     assert blocked.result() == old["username"]
+    app.wait_for_acknowledgement(hold["revisions"][0])
 
 
 def test_a_hold_cancels_a_running_query(app, service, postgres):
