@@ -24,6 +24,7 @@ use crate::{
 
 /// How long a store that does not respond may delay a value that is needed now.
 const URGENT_STORE_TIMEOUT: Duration = Duration::from_secs(2);
+const CONFLICT_READ_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) async fn publish(
     task: &StepTask,
@@ -37,8 +38,10 @@ pub(super) async fn publish(
         let published = async {
             let store = tools.store(placement).await?;
             // An urgent rotation has ignored the refusal in `prepare_store`, so its note must name what it overwrites.
+            // The read only adds a warning, so it must leave most of the time to the write.
             if is_urgent(rotation)
-                && let Ok(Some(stored)) = store.read(&placement.path).await
+                && let Some(Ok(Some(stored))) =
+                    deadline::at_most(CONFLICT_READ_TIMEOUT, store.read(&placement.path)).await
                 && let Some(conflict) =
                     placement.describe_conflict(reader_login(task, rotation, tools), &stored, &bundle)
             {
