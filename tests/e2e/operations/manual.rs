@@ -32,7 +32,7 @@ const REPEATABLE: [&str; 8] = [
 const EXIT_NO_RESPONSE: i32 = 3;
 
 /// Pages that have no commands to run against the test nodes.
-const PROSE_PAGES: &[&str] = &["alerts", "deploy", "helm", "troubleshooting"];
+const PROSE_PAGES: &[&str] = &["alerts", "deploy", "helm", "regions", "troubleshooting"];
 /// Pages whose commands are run.
 const TESTED_PAGES: &[&str] = &[
     "backup-files",

@@ -95,7 +95,8 @@ async fn a_replacement_keeps_its_networks_although_its_uses_cannot_be_inherited(
 #[tokio::test]
 async fn a_role_name_with_capitals_is_reported() {
     let (bao, target) = start_openbao().await;
-    let token = bao.token("capitals", &POLICY.replace("orders", "Orders")).await;
+    let both_spellings = format!("{POLICY}{}", POLICY.replace("orders", "Orders"));
+    let token = bao.token("capitals", &both_spellings).await;
     let deployment = start_single_node().await;
     deployment.apply(target.with_access(&token).resources("Orders", "")).await;
     let output = deployment.cluster.cli(["credential", "check", CREDENTIAL, "-o", "json"]);
