@@ -168,7 +168,9 @@ async fn admin_with_all_privileges_passes_preflight(server: &MySql) {
     subject.params.insert("admin_user", "root2".to_owned());
     let (strategy, roles) = (alternating(), ["orders".to_owned()]);
     let requirements = Requirements { break_glass_roles: &roles, ..Requirements::rotation(&strategy) };
-    assert_eq!(connect(&subject).check(requirements).await.unwrap(), []);
+    let issues = connect(&subject).check(requirements).await.unwrap();
+    // No privilege makes MySQL hand over an object.
+    assert!(matches!(&issues[..], [only] if only.message.contains("cannot hand over a view")), "{issues:?}");
 }
 
 async fn failed_login_limit_is_reported(server: &MySql) {

@@ -89,7 +89,10 @@ async fn an_issued_key_is_adopted_for_the_chosen_target_and_account() {
     );
     estate.node.run("revolve rotate ci");
     let works = |token: &str| gitea.with_token(token).is_accepted("GET", "/api/v1/notifications", 401);
-    eventually("the old token to end", WITHIN, async || !works(&old)).await;
+    // Trying the old token would count as a use, and keep it working.
+    let is_listed = || admin.call("GET", "/api/v1/users/orders/tokens").to_string().contains("\"app-1\"");
+    eventually("the old token to end", WITHIN, async || !is_listed()).await;
+    assert!(!works(&old));
     let secret = vault.get("ci").await;
     assert!(works(&text(&secret["GITEA_TOKEN"])) && secret["SESSION_KEY"] == "unrelated");
 }
