@@ -127,12 +127,37 @@ async fn a_root_stays_while_a_certificate_without_issued_by_needs_it() {
     let issuer = target(&bao, "vault-pki", "pki_role: web, domains: shop.test, ttl: 1d");
     node.run(&declaration("shop", &issuer, ""));
     rotate(node, "shop").await;
+    let report = node.run("revolve credential check ca -o json");
+    assert!(report.contains("has issued `shop@1`"), "{report}");
     let id = trigger(node, "ca");
     wait_for_rotation(node, &id, "failure", "has issued `shop@1`").await;
 
     node.run(&declaration("shop", &issuer, "issuedBy: ca"));
     rotate(node, "shop").await;
     wait_for_rotation(node, &id, "stage", "settled").await;
+}
+
+#[tokio::test]
+async fn a_new_certificate_under_a_dropped_root_is_held_back() {
+    let node = &SingleNode::init();
+    let (_process, bao) = (node.start("").await, start_pki(node).await);
+    run_bao(&bao, "write pki/root/generate/internal common_name=first key_type=ec ttl=365d").await;
+    node.run(&format!("curl -fsS -o root.pem {}/v1/pki/ca/pem", bao.url()));
+    let bundle = target(&bao, "trust-bundle", "permitted_domains: shop.test");
+    node.run(&declaration("ca", &bundle, "adoptPassword: {file: root.pem}"));
+    rotate(node, "ca").await;
+
+    // The mount's default issuer is still the first root.
+    let issuer = target(&bao, "vault-pki", "pki_role: web, domains: shop.test, ttl: 1d");
+    node.run(&declaration("shop", &issuer, ""));
+    let id = trigger(node, "shop");
+    wait_for_rotation(node, &id, "failure", "`CN=first` has left a trust bundle").await;
+
+    node.run(&declaration("shop", &issuer, "issuedBy: ca"));
+    wait_for_rotation(node, &id, "stage", "settled").await;
+    save_current(node, "shop");
+    node.run("revolve secret get ca -o json | jq -r '.. | objects | .ca_bundle | values' >bundle.pem");
+    node.run("openssl verify -CAfile bundle.pem shop.pem; test $(grep -c 'BEGIN CERT' shop.pem) = 1");
 }
 
 /// A consumer that never acknowledges holds the first phase as a verifier, and the second as a signer.

@@ -146,7 +146,9 @@ async fn changed_names_are_announced_and_a_changed_subject_or_usage_stops_the_re
     let output = Vec::from_iter(output.split_whitespace()).join(" ");
     assert!(output.contains("`domains` loses `shop.test`, and gains `www.shop.test`"), "{output}");
     assert!(output.contains("`common_name` is `www.shop.test` instead of `shop.test`"), "{output}");
-    rotate(node).await;
+    let id = trigger(node);
+    wait_for_rotation(node, &id, "stage", "settled").await;
+    wait_for_output(node, &format!("revolve rotation get {id} -o json"), "`domains` loses `shop.test`").await;
     let serial = save_current(node, "renamed");
     node.run("openssl x509 -in renamed.pem -noout -ext subjectAltName | grep DNS:www.shop.test");
 

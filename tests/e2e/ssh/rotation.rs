@@ -194,6 +194,34 @@ async fn a_revocation_reaches_a_host_that_was_removed_from_the_target() {
 }
 
 #[tokio::test]
+async fn a_former_host_that_refuses_every_key_loses_the_key_but_proves_nothing() {
+    // In a rotation the account has a key that stays, and in a revocation it has none.
+    for is_revocation in [false, true] {
+        let stage = SshStage::start(3).await;
+        stage.declare(stage.target(&[]), credential("")).await.unwrap();
+        stage.rotate().await;
+        stage.save_current_key("old").await;
+        stage.apply(vec![stage.target(&[("hosts", &stage.servers[0].address())]).into()]).await;
+        // The other former host accepts the key, which says nothing about this one.
+        stage.servers[1].run("chmod 777 home/deploy");
+
+        if is_revocation {
+            revoke(&stage, "key-compromise", 3_600_000).await;
+        } else {
+            stage.trigger().await;
+        }
+        let reason = format!("every value may be refused at {}", stage.servers[1].address());
+        eventually("the refusal to be doubted", WITHIN, async || {
+            let credential = format!("{:?}", stage.credential().await);
+            if credential.contains(&reason) { Ok(()) } else { Err(credential) }
+        })
+        .await;
+        stage.servers[1].run("chmod 755 home/deploy");
+        assert_eq!(stage.accepted_by("old"), [false; 3]);
+    }
+}
+
+#[tokio::test]
 async fn a_revocation_reaches_the_former_key_file() {
     let stage = SshStage::start(1).await;
     stage.declare(stage.target(&[]), credential("")).await.unwrap();
