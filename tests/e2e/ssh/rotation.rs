@@ -72,6 +72,25 @@ async fn no_login_fails_through_five_rotations_an_abort_and_a_stopped_host() {
 }
 
 #[tokio::test]
+async fn the_old_key_stays_if_the_new_one_is_removed_or_restricted_during_the_overlap() {
+    for (edit, cause) in [("$d", "the new one is refused"), ("$s/^/no-pty /", "`no-pty`")] {
+        let stage = SshStage::start(1).await;
+        stage.declare(stage.target(&[]), credential("")).await.unwrap();
+        stage.rotate().await;
+        stage.save_current_key("old").await;
+        let client = stage.consumer("deployer").await;
+        stage.apply(vec![stage::schedule(v1::RotationPolicy::default()).into()]).await;
+        let id = stage.trigger().await;
+        stage.wait_for_rotation_stage(&id, "drain").await;
+
+        stage.servers[0].run(&format!("sed -i '{edit}' {KEY_FILE}"));
+        let _acknowledging = stage::Consumer::follow(&client);
+        stage.wait_for_failure(&id, cause).await;
+        assert_eq!(stage.accepted_by("old"), [true], "{edit}");
+    }
+}
+
+#[tokio::test]
 async fn a_host_that_is_down_delays_the_first_key_but_catches_up_after_a_revocation() {
     let mut stage = SshStage::start(2).await;
     stage.declare(stage.target(&[]), credential("")).await.unwrap();

@@ -320,6 +320,23 @@ async fn a_new_login_that_someone_has_ended_is_not_put_back_and_the_old_one_stay
     assert!(stage.postgres.try_login("owner", first.login.password()).await.is_err());
 }
 
+#[tokio::test]
+async fn the_old_user_stays_while_it_has_a_right_that_the_new_one_lacks() {
+    let (mut stage, run, first) = ProviderFixture::with_owner(Postgres::start().await).await;
+    stage.set_param("manage_second_user", true);
+    let second = stage.publish_version(&run, Some(&first), 2).await;
+    let mut retirement = RotationContext { retiring: vec![first.clone()], survivor: Some(second), ..run };
+    retirement.proof.must_confirm_survivor = true;
+    stage.sql("postgres", "ALTER ROLE owner REPLICATION").await;
+    let outcome = stage.perform(Step::Retire, &retirement).await;
+    assert!(outcome.to_string().contains("`owner` has REPLICATION"), "{outcome}");
+    stage.run_as(&first, "SELECT 1").await;
+
+    // A right that only the new user has takes no application down.
+    stage.sql("postgres", "ALTER ROLE owner NOREPLICATION; GRANT pg_monitor TO owner_b").await;
+    expect_success(&stage.perform(Step::Retire, &retirement).await);
+}
+
 mod suite_topologies {
     use super::*;
 
