@@ -112,7 +112,7 @@ fn real_now_ms() -> u64 {
 }
 
 #[tokio::test]
-async fn no_temporary_access_begins_while_the_time_of_the_state_is_ahead_of_the_clock() {
+async fn tokens_expire_and_no_grant_begins_while_the_time_of_the_state_is_ahead_of_the_clock() {
     let cluster = harness::Setup { false_clocks: true, ..harness::Setup::default() };
     let mut stage = Stage::start_empty(Setup { cluster, ..Setup::default() }).await;
     stage.declare(&alternating_users(), no_overlap()).await;
@@ -126,7 +126,22 @@ async fn no_temporary_access_begins_while_the_time_of_the_state_is_ahead_of_the_
         id = people.request(SHORT_GRANT_MS).await;
     }
     let error = people.bob.approve_grant(v1::ApproveGrantRequest { id }).await.unwrap_err();
-    assert!(error.to_string().contains("stands still"), "{error}");
+    assert!(error.to_string().contains("ahead of the clock"), "{error}");
     let findings = stage.status().await.findings;
-    assert!(findings.iter().any(|finding| finding.text.contains("stands still")), "{findings:?}");
+    assert!(findings.iter().any(|finding| finding.text.contains("ahead of the clock")), "{findings:?}");
+
+    let request = v1::IssueTokenRequest {
+        name: "renewable".into(),
+        principal: "backups".into(),
+        role: "backup".into(),
+        ttl_ms: 2_000,
+        ..Default::default()
+    };
+    let holder = stage.cluster.client(stage.client.create_token(request).await.unwrap().token.into());
+    eventually("the token to expire", WITHIN, async || {
+        let response = holder.get_cluster(v1::GetClusterRequest {}).await.map(drop);
+        let is_refused = matches!(response, Err(revolve_client::Error::Unauthenticated(_)));
+        if is_refused { Ok(()) } else { Err(format!("{response:?}")) }
+    })
+    .await;
 }

@@ -209,6 +209,21 @@ fn restores_from_one_file_get_different_timelines_although_the_clock_is_behind()
 }
 
 #[test]
+fn unconfirmed_restores_get_different_timelines_although_the_clock_is_behind() {
+    let fixture = RestoreFixture::with_credentials();
+    let (ledgers, now) = ([fixture.export("ledger")], fixture.cluster.local().now());
+    let timelines = [3_600_000, 3_540_123].map(|behind_ms| {
+        let plan = fixture.plan(Time(now.0 - behind_ms), &ledgers);
+        restore(&plan).unwrap();
+        for dir in ["log", "state"] {
+            fs::create_dir_all(plan.data.join(dir)).unwrap();
+        }
+        cluster::read_surviving_node(&plan.data).unwrap().unwrap().state.timeline_id()
+    });
+    assert_ne!(timelines[0], timelines[1]);
+}
+
+#[test]
 fn an_empty_ledger_continues_a_backup_from_before_the_first_entry() {
     let fixture = RestoreFixture::without_credentials();
     assert_eq!(fixture.cluster.local().ledger_head().sequence, 0);

@@ -3,6 +3,7 @@
 use harness::{
     Child,
     stage::{SingleNode, WITHIN},
+    surroundings,
 };
 
 use super::{BackedUpNode, IDENTITY, RESTORE, UP_TO_DATE};
@@ -111,7 +112,7 @@ async fn the_files_of_a_copy_do_not_undo_what_the_original_has_archived_since() 
 
 #[tokio::test]
 async fn a_former_node_stays_stopped_and_names_its_revocations_whichever_writer_files_have_expired() {
-    for expired in ["none", "*.superseded", "0000000000000.*", "*"] {
+    for expired in ["none", "*.superseded", "0000000000000.*", "*.superseded [1-9]*.head", "*"] {
         let mut site = BackedUpNode::start("tokenLifetime: 1s").await;
         let (mut server, copy) = restore_beside(&site, "").await;
         site.node.run("mv archive unmounted");
@@ -121,9 +122,46 @@ async fn a_former_node_stays_stopped_and_names_its_revocations_whichever_writer_
         copy.run(&format!("{CONFIRM} --force"));
         copy.run_until_success(UP_TO_DATE).await;
         assert!(server.stop(WITHIN).await.success());
-        site.node.run(&format!("rm -f archive/*/writers/{expired}"));
+        site.node.run(&format!("cd archive/*/writers; rm -f {expired}"));
         for reason in ["a restored cluster has replaced this one", "token/stolen"] {
             site.node.assert_refused(REFUSED_START, reason);
         }
+    }
+}
+
+#[tokio::test]
+async fn an_old_disk_serves_nothing_until_the_archive_has_shown_whether_it_was_rolled_back() {
+    for is_rolled_back in [false, true] {
+        let mut site = BackedUpNode::start("tokenLifetime: 1s").await;
+        let put_back = r#"cp -a earlier "$(sed -n 's/^data = "\(.*\)"/\1/p' node-1.toml)""#;
+        site.stop().await;
+        if is_rolled_back {
+            site.discard_disk();
+            site.node.run(&format!("mv lost earlier; {put_back}"));
+            site.start_restored().await;
+            revoke_new_token(&site.node, "stolen");
+            site.stop().await;
+            site.discard_disk();
+            site.node.run(put_back);
+        }
+        site.node.run("mv archive unmounted");
+        let an_hour_later = format!(
+            "env LD_PRELOAD={} FAKETIME=+1h FAKETIME_DONT_FAKE_MONOTONIC=1",
+            surroundings::faketime().display()
+        );
+        let start = format!("{an_hour_later} revolve server --config node-1.toml 2>start.log");
+        let _server = site.node.spawn("node", &start);
+        site.node.run_until_success("grep -qa 'serves nothing until' start.log").await;
+        site.node.assert_refused(
+            &format!("{an_hour_later} revolve --request-timeout 1s identity list || (echo unserved; false)"),
+            "unserved",
+        );
+        site.node.run("mv unmounted archive");
+        let outcome = if is_rolled_back {
+            "grep -qa 'refuses to run.*rollback of its disks' start.log".to_owned()
+        } else {
+            format!("{an_hour_later} revolve identity list")
+        };
+        site.node.run_until_success(&outcome).await;
     }
 }
