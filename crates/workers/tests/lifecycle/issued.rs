@@ -3,6 +3,7 @@
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, sync::Arc, time::Duration};
 
 use model::{
+    evidence::EndedLogin,
     process::attempt::{FailureClass, Liveness, Step, StepOutcome},
     resource::{
         credential::Strategy,
@@ -168,16 +169,38 @@ async fn a_key_that_a_restore_has_lost_keeps_working_while_it_is_replaced() {
 #[tokio::test]
 async fn a_key_that_someone_creates_during_a_rotation_is_named_and_kept() {
     let reserved = Login::new("erp", Material::default());
-    for (step, is_urgent, keys) in [
-        (Step::Install, false, vec!["key-9"]),
-        (Step::Install, true, vec!["key-1", "key-9"]),
-        (Step::Rollback, false, vec!["key-9"]),
-    ] {
+    for may_have_lost_key in [false, true] {
+        for (step, is_urgent, keys) in [
+            (Step::Install, false, vec!["key-9"]),
+            (Step::Install, true, vec!["key-1", "key-9"]),
+            (Step::Rollback, false, vec!["key-9"]),
+        ] {
+            let mut fixture = Fixture::new();
+            (fixture.proof.keeps_evidence, fixture.proof.expects_replacement) = (true, is_urgent);
+            fixture.proof.may_have_lost_key = may_have_lost_key;
+            fs::write(fixture.program_file("keys").join("key-9"), "by hand").unwrap();
+            let outcome = fixture.perform(step, Some(&reserved), &[]).await;
+            assert_eq!(fixture.keys(), keys, "{outcome}");
+            assert!(is_urgent || outcome.to_string().contains("`key-9`"), "{outcome}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_key_that_has_got_the_number_of_an_ended_one_is_named_and_kept() {
+    let secrets = [("id", "7"), ("secret", "ours")].map(|(name, value)| (name.to_owned(), value.into()));
+    let login = Login::new("7", Material::new(secrets));
+    for (is_erased, secret, is_kept) in
+        [(false, "ours", false), (false, "theirs", true), (true, "theirs", true)]
+    {
         let mut fixture = Fixture::new();
-        (fixture.proof.keeps_evidence, fixture.proof.expects_replacement) = (true, is_urgent);
-        fs::write(fixture.program_file("keys").join("key-9"), "by hand").unwrap();
-        let outcome = fixture.perform(step, Some(&reserved), &[]).await;
-        assert_eq!(fixture.keys(), keys, "{outcome}");
-        assert!(is_urgent || outcome.to_string().contains("`key-9`"), "{outcome}");
+        fs::write(fixture.program_file("keys").join("7"), secret).unwrap();
+        if is_erased {
+            let credential = "erp-key".parse().unwrap();
+            fixture.proof.revived = vec![EndedLogin { credential, version: 2, principal: "7".into() }];
+        }
+        let outcome = fixture.perform(Step::Retire, (!is_erased).then_some(&login), &["7"]).await;
+        assert_eq!(fixture.keys() == ["7"], is_kept, "{outcome}");
+        assert_eq!(format!("{outcome:?}").contains("cannot show"), is_kept, "{outcome:?}");
     }
 }

@@ -299,6 +299,22 @@ fn a_user_that_is_enabled_again_loses_its_proof_and_is_ended_again() {
     assert_eq!((machine.version_state(1), machine.credential().current), (VersionState::Destroyed, Some(2)));
 }
 
+#[test]
+fn a_closed_leak_is_reopened_until_its_revived_login_has_ended_again() {
+    let mut machine = rotated_once();
+    machine.ok(incident::report(LeakSubject::Version(name("orders-db"), 1), None));
+    let state_of = |machine: &Machine| {
+        machine.state.leak_progress(machine.state.incidents().values().next().unwrap()).state
+    };
+    assert_eq!(state_of(&machine), LeakState::Closed);
+    let report = report_revival(&machine);
+    machine.ok_by("system", report);
+    assert_eq!(state_of(&machine), LeakState::Responding);
+    let again = machine.credential().rotation.unwrap();
+    machine.run(again);
+    assert_eq!(state_of(&machine), LeakState::Closed);
+}
+
 fn check_of_second_version(found: Liveness) -> RecordLoginChecks {
     let result = LoginCheckResult {
         credential: name("orders-db"),
