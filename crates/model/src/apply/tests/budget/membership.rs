@@ -1,0 +1,150 @@
+//! Which instances a fleet still needs after they have gone.
+
+use super::*;
+
+#[test]
+fn an_instance_that_goes_during_a_rollout_halts_it_until_it_is_back_replaced_or_forgotten() {
+    let remedies: [fn(&mut Rollout); 3] =
+        [|it| it.join("a", WEB, 2), |it| it.join("c", WEB, 2), |it| drop(it.machine.ok(forget()))];
+    for (depart, remedy) in DEPARTURES.into_iter().flat_map(|it| remedies.map(|remedy| (it, remedy))) {
+        let mut rollout = Rollout::rotating(0, &["a", "b"]);
+        rollout.machine.refused(Code::InvalidRequest, forget());
+        depart(&mut rollout);
+        assert!(!rollout.may_restart("b"));
+        assert!(rollout.halted()[0].contains("Instance `a`"));
+        rollout.join("worker", WORKER, 2);
+        rollout.outlast_ttl(&["b", "worker"]);
+        assert!(!rollout.may_restart("b"), "neither time nor another program replaces it");
+        remedy(&mut rollout);
+        assert!(rollout.may_restart("b") && rollout.halted().is_empty());
+    }
+}
+
+#[test]
+fn outside_a_rollout_a_fleet_shrinks_by_itself_but_declared_replicas_never_count_as_one() {
+    for (declared, may_restart) in [(0, true), (2, false)] {
+        let mut rollout = Rollout::serving(Machine::alternating(), declared, &["a", "b", "c"]);
+        rollout.leave("c");
+        rollout.confirm(&["b"], false);
+        rollout.outlast_ttl(&["a"]);
+        rollout.publish(&["a"]);
+        assert_eq!((rollout.may_restart("a"), rollout.halted().is_empty()), (may_restart, may_restart));
+    }
+}
+
+#[test]
+fn another_program_never_takes_the_place_of_a_declared_replica() {
+    for (depart, is_long_ago) in DEPARTURES.into_iter().flat_map(|it| [(it, false), (it, true)]) {
+        // A job on the replica's host gets the name that has become free.
+        for job in ["job", "a"] {
+            let mut rollout = Rollout::serving(Machine::alternating(), 2, &["a", "b"]);
+            depart(&mut rollout);
+            if is_long_ago {
+                rollout.outlast_ttl(&["b"]);
+            }
+            rollout.join(job, WORKER, 1);
+            rollout.publish(&["b", job]);
+            assert!(!rollout.may_restart("b"));
+            assert!(rollout.halted()[0].contains("Instance `a"));
+            rollout.join("c", WEB, 2);
+            assert!(rollout.may_restart("b"));
+        }
+    }
+}
+
+#[test]
+fn two_declared_programs_without_replicas_restart_after_a_deployment_or_its_rollback() {
+    for (depart, [old, new]) in DEPARTURES[..2].iter().flat_map(|it| [(it, ["a", "b"]), (it, ["b", "a"])]) {
+        let mut rollout = Rollout::serving(Machine::alternating(), 2, &[old]);
+        rollout.join("worker", WORKER, 1);
+        rollout.outlast_ttl(&[old, "worker"]);
+        rollout.join(new, WEB, 1);
+        depart(&mut rollout);
+        rollout.outlast_ttl(&["b", "worker"]);
+        rollout.publish(&["b", "worker"]);
+        assert!(rollout.may_restart("b"));
+    }
+}
+
+#[test]
+fn a_job_or_a_spare_replica_that_went_before_the_rollout_does_not_halt_it() {
+    for (depart, (program, declared)) in
+        DEPARTURES.into_iter().flat_map(|it| [(it, (WEB, 2)), (it, (WORKER, 0))])
+    {
+        let mut rollout = Rollout::serving(Machine::alternating(), declared, &["b", "c"]);
+        rollout.join("a", program, 1);
+        depart(&mut rollout);
+        rollout.publish(&["b", "c"]);
+        assert!(rollout.may_restart("b") && !rollout.may_restart("c") && rollout.halted().is_empty());
+    }
+}
+
+#[test]
+fn a_program_that_ends_by_itself_halts_the_rollout_only_if_it_was_a_replica() {
+    for (program, is_before) in [(WEB, true), (WEB, false), (WORKER, true), (WORKER, false)] {
+        let mut rollout = Rollout::serving(Machine::alternating(), 0, &["b"]);
+        rollout.join("a", program, 1);
+        if is_before {
+            rollout.report("a", Crashed, 1, false);
+            rollout.publish(&["b"]);
+        } else {
+            rollout.publish(&["a", "b"]);
+            assert!(rollout.may_restart("a"));
+            rollout.report("a", Finished, 2, false);
+            rollout.leave("a");
+        }
+        assert_eq!(rollout.may_restart("b"), program == WORKER);
+    }
+}
+
+#[test]
+fn a_command_that_has_finished_on_every_host_is_not_awaited_unless_it_was_a_failed_service() {
+    for (has_failed, minutes) in [(false, 2), (true, 0), (true, 2)] {
+        let mut rollout = Rollout::serving(Machine::alternating(), 0, &["b"]);
+        ["x", "y"].iter().for_each(|it| rollout.join(it, WORKER, 1));
+        rollout.machine.wait(Span::minutes(minutes));
+        rollout.publish(&["b"]);
+        if has_failed {
+            rollout.fail("x");
+        }
+        for job in ["x", "y"] {
+            rollout.report(job, Finished, 1, false);
+            rollout.leave(job);
+        }
+        assert_eq!(rollout.may_restart("b"), !has_failed || minutes == 0);
+    }
+}
+
+#[test]
+fn a_rollout_continues_once_every_replica_runs_the_changed_program() {
+    let mut rollout = Rollout::rotating(2, &["a", "b"]);
+    for instance in ["a", "b"] {
+        rollout.confirm(&[instance], false);
+        rollout.join(instance, WORKER, 1);
+        assert_eq!(rollout.may_restart("b"), instance == "b");
+    }
+}
+
+#[test]
+fn a_job_that_takes_the_name_of_a_stopped_agent_does_not_acknowledge_for_its_application() {
+    let agent = WEB | (1 << 31);
+    let mut rollout = Rollout::serving(Machine::alternating(), 0, &[]);
+    rollout.join("a", agent, 1);
+    rollout.publish(&["a"]);
+    for program in [WORKER, agent] {
+        rollout.confirm(&["a"], false);
+        rollout.join("a", program, 2);
+        rollout.enforce("a");
+        assert_eq!(rollout.is_acknowledged(), program == agent);
+    }
+}
+
+#[test]
+fn overlapping_runs_of_a_job_that_ended_before_the_rollout_do_not_halt_it() {
+    let mut rollout = Rollout::serving(Machine::alternating(), 2, &["a", "b"]);
+    ["x", "y"].iter().for_each(|it| rollout.join(it, WORKER, 1));
+    rollout.leave("x");
+    rollout.report("y", Crashed, 1, false);
+    rollout.publish(&["a", "b"]);
+    assert!(rollout.may_restart("a"));
+}
