@@ -1,6 +1,7 @@
 //! The restart budget in the whole state: with rotations, findings, timers and the agents of earlier releases.
 
 mod membership;
+mod new_login;
 mod replica_session;
 
 use super::{
@@ -249,6 +250,21 @@ fn a_halted_rollout_of_an_optional_consumer_keeps_the_old_login_past_the_deadlin
     assert_eq!(rollout.machine.stage(rollout.id), RotationStage::Drain, "`b` has yet to get its turn");
     rollout.report("b", Serving, 2, false);
     assert_eq!(rollout.machine.stage(rollout.id), RotationStage::Retire);
+}
+
+#[test]
+fn a_failure_of_an_optional_consumer_that_blocks_the_next_rotation_is_a_finding() {
+    let mut rollout = Rollout::serving(Machine::alternating(), 2, &["a", "b"]);
+    rollout.machine.ok(PutConsumer { instances: 2, ..consumer("edge", false) });
+    rollout.publish(&["a", "b"]);
+    rollout.report("a", Down, 2, false);
+    rollout.fail("a");
+    assert_eq!(rollout.machine.state.blocking_rotation(&name("orders-db")), Some(rollout.id));
+    for is_waiting in [false, true] {
+        rollout.report("b", Serving, 1, is_waiting);
+        let findings = rollout.halted();
+        assert!(findings.len() == 1 && findings[0].contains("Instance `a`"), "{findings:?}");
+    }
 }
 
 #[test]

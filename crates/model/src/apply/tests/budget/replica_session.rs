@@ -3,8 +3,11 @@
 use super::*;
 
 /// Replica `a` has restarted with version 2 and acknowledged it on this basis. `b` and `worker` still have version 1.
-fn after_first_restart(basis: AckBasis) -> Rollout {
+fn after_first_restart(basis: AckBasis, is_required: bool) -> Rollout {
     let mut rollout = Rollout::serving(Machine::alternating(), 0, &["a", "b"]);
+    if !is_required {
+        rollout.machine.ok(PutConsumer { instances: 0, ..consumer("edge", false) });
+    }
     rollout.join("worker", WORKER, 1);
     rollout.publish(&["a", "b", "worker"]);
     assert!(rollout.may_restart("a"));
@@ -44,10 +47,13 @@ fn a_replica_without_a_check_frees_the_next_turn_only_if_the_target_does_not_con
         (old_login_in_use(None), true, true),
         (StepOutcome::Done { note: String::new() }, true, true),
     ];
-    for basis in AckBasis::ALL {
+    for (basis, is_required) in AckBasis::ALL.into_iter().flat_map(|it| [(it, true), (it, false)]) {
         for (outcome, at_once, later) in cases.clone() {
-            let mut rollout = after_first_restart(basis);
+            let mut rollout = after_first_restart(basis, is_required);
             assert_eq!(rollout.may_restart("b"), !basis.is_weak(), "{basis:?}");
+            let history = rollout.machine.rotation(rollout.id).history;
+            let warnings = history.iter().filter(|it| it.note.describe().contains("without a check"));
+            assert_eq!(warnings.count(), usize::from(basis.is_weak()));
             if !basis.is_weak() {
                 continue;
             }
@@ -95,8 +101,18 @@ fn the_wait_for_a_replicas_session_is_named_and_ends_with_a_session_or_with_the_
     assert!(rollout.may_restart("b"));
 }
 
+#[test]
+fn the_check_of_another_program_does_not_vouch_for_a_replica() {
+    let mut rollout = halted_for_session();
+    rollout.report("worker", Serving, 2, false);
+    let (basis, ranges) = (AckBasis::CheckPassed, vec![(rollout.revision(), rollout.revision())]);
+    let ack = ConsumerAck { basis, consumer: name("edge"), receipt: Receipt::Enforced, ranges };
+    rollout.machine.ok_by("edge", AcknowledgeEvents { acks: vec![ack], instances: vec!["worker".into()] });
+    assert!(!rollout.may_restart("b"));
+}
+
 fn halted_for_session() -> Rollout {
-    let mut rollout = after_first_restart(AckBasis::PortListening);
+    let mut rollout = after_first_restart(AckBasis::PortListening, true);
     assert!(!rollout.may_restart("b"));
     rollout.watch_after(Span::minutes(1), old_login_in_use(Some(UseCheckResult::NotSeen)));
     let text = rollout.halted().remove(0);
