@@ -160,30 +160,38 @@ async fn ended_grant_that_a_restored_server_brings_back_is_removed_and_other_use
     let (_, live) = people.activate_grant(600_000).await;
     let leased = user_of_ended_lease(&stage).await;
 
-    // A cluster's mark starts the last part of a name. It is short, so another cluster may have the same one.
-    let same_mark = format!("revolve_bg_77_{}", ended.username.rsplit_once('_').unwrap().1);
-    let other_mark = "revolve_bg_1_zzzzzz";
-    let users = [other_mark, &same_mark, &ended.username, &leased];
+    // A cluster's mark starts the last part of a name. The cluster has no record of this user, as if it were pruned.
+    let pruned = format!("revolve_bg_77_{}", ended.username.rsplit_once('_').unwrap().1);
+    let other_mark = "revolve_bg_1_zzzzzzzzzz";
+    let users = [other_mark, &pruned, &ended.username, &leased];
     let create = users.map(|user| format!("CREATE ROLE {user} LOGIN PASSWORD 'restored' IN ROLE {GROUP};"));
-    stage.postgres.admin().await.batch_execute(&create.concat()).await.unwrap();
+    // The role of a pruned grant is not known, so nothing can take over this table.
+    let obstacle = format!("CREATE TABLE blocker (); ALTER TABLE blocker OWNER TO {pruned}");
+    let admin = stage.postgres.admin().await;
+    admin.batch_execute(&format!("{}{obstacle}", create.concat())).await.unwrap();
 
-    eventually("the revived users to be gone", WITHIN, async || {
+    eventually("the revived users to be gone or disabled", WITHIN, async || {
         let roles = stage.postgres.roles().await;
-        !roles.contains(&ended.username) && !roles.contains(&leased)
+        !roles.contains(&ended.username)
+            && !roles.contains(&leased)
+            && stage.postgres.try_login(&pruned, "restored").await.is_err()
     })
     .await;
     let list = ["finding", "list", "--kind", "end-outstanding", "-o", "json"];
     let findings = || String::from_utf8(stage.cluster.cli(list).stdout).unwrap();
     eventually("all three findings", WITHIN, async || {
         let findings = findings();
-        findings.contains(&ended.username) && findings.contains(&leased) && findings.contains(&same_mark)
+        findings.contains(&ended.username) && findings.contains(&leased) && findings.contains(&pruned)
+    })
+    .await;
+    admin.batch_execute("DROP TABLE blocker").await.unwrap();
+    eventually("the removal to be repeated", WITHIN, async || {
+        !stage.postgres.roles().await.contains(&pruned)
     })
     .await;
     assert!(!findings().contains(other_mark) && !findings().contains(&live.username));
     assert!(live.works(&stage.postgres).await);
-    for user in [other_mark, &same_mark] {
-        stage.postgres.try_login(user, "restored").await.unwrap();
-    }
+    stage.postgres.try_login(other_mark, "restored").await.unwrap();
 }
 
 /// Issues a lease, ends it, and waits until its user is removed.

@@ -176,8 +176,8 @@ fn list_incidents() -> Vec<Incident> {
         Incident {
             name: "get a policy from a superuser",
             statements: "SELECT 1",
-            by_superuser: "CREATE TABLE private (); CREATE POLICY lent ON private TO {user} USING (true)",
-            review: &["policy lent on table public.private was dropped"],
+            by_superuser: "CREATE TABLE private (); CREATE POLICY personal ON private TO {user} USING (true)",
+            review: &["policy personal on table public.private was dropped"],
             ..Incident::default()
         },
         Incident {
@@ -271,6 +271,14 @@ fn list_incidents() -> Vec<Incident> {
             statements: "BEGIN; UPDATE orders SET total = 3 WHERE id = 1; PREPARE TRANSACTION 'fix'",
             leftovers: &["ROLLBACK PREPARED 'fix'"],
             cleanup: &["ROLLBACK PREPARED 'fix'", "DROP ROLE {user}"],
+            ..Incident::default()
+        },
+        Incident {
+            name: "leave one after writing a policy",
+            statements: "CREATE POLICY pending ON audit TO CURRENT_USER USING (true)",
+            by_superuser: "BEGIN; SET LOCAL ROLE {user}; PREPARE TRANSACTION 'blocker'",
+            leftovers: &["ALTER POLICY pending ON public.audit TO "],
+            cleanup: &["ROLLBACK PREPARED 'blocker'", "DROP OWNED BY {user}; DROP ROLE {user}"],
             ..Incident::default()
         },
         Incident {

@@ -1,6 +1,7 @@
 //! Break-glass grants: approved by another person, revealed once, and expired automatically.
 
 mod comparison;
+mod early_ending;
 mod scheduled;
 pub(super) mod unapproved;
 

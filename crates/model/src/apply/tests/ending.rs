@@ -213,6 +213,18 @@ fn another_node_takes_over_only_the_endings_of_an_unreachable_node() {
 }
 
 #[test]
+fn an_ending_does_not_wait_for_a_cancelled_install_that_reports_no_outcome() {
+    let mut machine = estate(alternating(), Level::SIXTH);
+    let id = machine.trigger();
+    machine.perform(id, &[Step::Prepare]);
+    let fence = machine.begin(Job::Rotation(id), Step::Install);
+    let deadline = machine.rotation(id).progress.attempt.unwrap().deadline;
+    leak(&mut machine, "orders-db");
+    machine.finish(Job::Rotation(id), fence, failed(FailureClass::Unreachable, Span(0)));
+    check_is_ended_twice(&mut machine, id, deadline);
+}
+
+#[test]
 fn an_ending_does_not_wait_for_a_routine_step_on_an_unreachable_node() {
     for level in [Level::FIFTH, Level::SIXTH] {
         for is_revoked_first in [false, true] {

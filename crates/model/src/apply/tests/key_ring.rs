@@ -3,7 +3,7 @@
 use super::{
     Machine,
     key_expiry::finding_texts,
-    machine::{adopt, consumer, credential, identity, overlapping, revoke, schedule, target},
+    machine::{adopt, consumer, credential, identity, overlapping, revoke, schedule, target, unknown},
     name, workers,
 };
 use crate::{
@@ -22,7 +22,10 @@ use crate::{
     level::Level,
     name::{RevocationId, RotationId},
     outcome::CommandEffect,
-    process::{attempt::Step, rotation::RotationStage as Stage},
+    process::{
+        attempt::{Job, Step},
+        rotation::RotationStage as Stage,
+    },
     refusal::Code,
     resource::{
         credential::Strategy,
@@ -258,6 +261,24 @@ fn a_revoked_key_leaves_at_once_and_its_replacement_waits_only_for_verifiers() {
     assert!(finding_texts(&machine, &[Kind::RevokedKeyTrusted]).is_empty());
     assert_waits_exactly(&mut machine, id, CACHE);
     assert_eq!((machine.stage(id), ring(&machine)), (Stage::Drain, vec![3, 1]));
+}
+
+#[test]
+fn a_revoked_key_leaves_the_stores_at_once_and_again_after_a_write_that_may_still_arrive() {
+    let (mut machine, id) = distributing(TOKENS);
+    acknowledge(&mut machine, "verifier");
+    machine.perform(id, &[Step::Verify]);
+    let fence = machine.begin(Job::Rotation(id), Step::Publish);
+    let deadline = machine.rotation(id).progress.attempt.unwrap().deadline;
+    machine.ok(revoke_key(2, ReasonCode::KeyCompromise));
+    machine.finish(Job::Rotation(id), fence, unknown());
+    machine.perform(id, &[Step::Retire]);
+    assert_eq!(
+        (machine.stage(id), machine.rotation(id).progress.retry.not_before),
+        (Stage::Retire, deadline)
+    );
+    machine.wait_until(deadline);
+    assert_eq!(machine.run(id), [Step::Retire, Step::Prepare, Step::Install]);
 }
 
 #[test]

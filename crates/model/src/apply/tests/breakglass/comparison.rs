@@ -3,6 +3,7 @@
 use super::*;
 use crate::{
     apply::tests::machine::credential,
+    features::misuse::{AccountReport, RecordAccounts, WatchedAccount},
     note::{Note, note},
     process::{
         attempt::UnfinishedStep,
@@ -20,7 +21,9 @@ fn observe(machine: &mut Machine, step: Step, observation: GrantObservation) {
 
 /// A grant whose login was shown, and whose sessions are about to be closed.
 fn ending(mut machine: Machine, baseline: AccessBaseline) -> Machine {
-    machine.ok(RaiseLevel { to: Level::SIXTH });
+    if machine.state.level() < Level::SIXTH {
+        machine.ok(RaiseLevel { to: Level::SIXTH });
+    }
     machine.ok(request());
     machine.ok_by("bob", ApproveGrant { id: ID });
     perform(&mut machine, &[Step::Prepare]);
@@ -118,17 +121,49 @@ fn access_for_a_managed_login_of_another_team_is_a_leftover() {
     }
 }
 
+fn record_clients(machine: &mut Machine, login: &str, clients: &[&str]) {
+    let clients = clients.iter().map(|client| (*client).to_owned()).collect();
+    let account = Some(WatchedAccount { clients, ..Default::default() });
+    let reports = vec![AccountReport { name: login.to_owned(), account, ..Default::default() }];
+    machine.ok(RecordAccounts { target: name("db"), reports, controls: Vec::new() });
+}
+
 #[test]
-fn a_password_that_may_have_been_set_on_an_idle_user_is_a_leftover() {
-    for (login, expected) in [("orders_a", 0), ("orders_b", 1)] {
-        let hidden = AccessComparison { hidden_passwords: [login.to_owned()].into(), ..Default::default() };
-        for comparison in [access_for(login), hidden] {
-            let baseline = AccessBaseline { logins: [login.to_owned()].into(), ..Default::default() };
-            let mut machine = ending(Machine::alternating(), baseline);
-            observe(&mut machine, Step::Sever, GrantObservation::Compared(comparison));
-            assert_eq!(findings(&machine, Kind::GrantLeftover).len(), expected, "{login}");
+fn an_idle_user_whose_password_may_have_been_set_is_disabled_unless_an_application_may_need_it() {
+    for situation in ["unused", "used in the grant", "used before", "not surveyed", "rotating", "current"] {
+        let login = if situation == "current" { "orders_a" } else { "orders_b" };
+        let mut machine = Machine::alternating();
+        machine.ok(RaiseLevel { to: Level::SIXTH });
+        if situation != "not surveyed" {
+            record_clients(&mut machine, login, if situation == "used before" { &["host"] } else { &[] });
         }
+        let mut machine =
+            ending(machine, AccessBaseline { logins: [login.to_owned()].into(), ..Default::default() });
+        if situation == "used in the grant" {
+            record_clients(&mut machine, login, &["laptop"]);
+        }
+        let running = (situation == "rotating").then(|| machine.trigger());
+        let hidden = AccessComparison { hidden_passwords: [login.to_owned()].into(), ..Default::default() };
+        observe(&mut machine, Step::Sever, GrantObservation::Compared(hidden));
+        let is_reported = matches!(situation, "used before" | "not surveyed" | "rotating");
+        assert_eq!(findings(&machine, Kind::GrantLeftover).len(), usize::from(is_reported), "{situation}");
+        if is_reported || situation == "current" {
+            assert_eq!(machine.credential().rotation, running, "{situation}");
+            continue;
+        }
+        let id = machine.credential().rotation.unwrap();
+        assert_eq!(machine.rotation(id).inherited, [login]);
+        assert_eq!(machine.run(id), [Step::Retire, Step::Sever, Step::ProveRefused]);
+        assert_eq!((machine.credential().current, machine.version_state(1)), (Some(1), VersionState::Active));
     }
+}
+
+#[test]
+fn a_privilege_for_an_idle_user_is_not_taken_for_a_new_password() {
+    let baseline = AccessBaseline { logins: ["orders_b".to_owned()].into(), ..Default::default() };
+    let mut machine = ending(Machine::alternating(), baseline);
+    observe(&mut machine, Step::Sever, GrantObservation::Compared(access_for("orders_b")));
+    assert_eq!((findings(&machine, Kind::GrantLeftover).len(), machine.credential().rotation), (0, None));
 }
 
 #[test]
