@@ -210,6 +210,22 @@ mod tests {
     }
 
     #[test]
+    fn a_snapshot_does_not_bring_back_a_revoked_version() {
+        let snapshot = |revision, version| {
+            let listed = VersionStanding { credential: "orders-db".into(), version, state: "active".into() };
+            Update::Snapshot(Snapshot { revision, versions: vec![listed] })
+        };
+        for revocation in [event(1, EventKind::CredentialRevoked, 1, "key-compromise"), snapshot(1, 2)] {
+            let mut set = RevocationSet::new();
+            set.observe(&revocation);
+            set.observe(&snapshot(9, 1));
+            assert!(set.is_revoked("orders-db", 1));
+            set.observe(&snapshot(10, 3));
+            assert!(!set.is_revoked("orders-db", 3));
+        }
+    }
+
+    #[test]
     fn heartbeats_move_completeness_but_never_back() {
         let mut set = RevocationSet::new();
         set.observe(&Update::CaughtUp { revision: 5, at_ms: 0 });

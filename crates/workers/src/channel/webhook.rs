@@ -354,6 +354,9 @@ mod tests {
             ..DeliveryError::new("HTTP 503".into())
         };
         assert_eq!(post_to_mock(busy.into()).await.1, Err(expected));
+        let body = r#"{"stage":"failed","detail":"store down"}"#;
+        let failed = format!("HTTP/1.1 500 Error\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        assert_eq!(post_to_mock(failed).await.1.unwrap_err().reason, "HTTP 500: store down");
         let moved = "HTTP/1.1 302 Found\r\nLocation: http://127.0.0.1:1/\r\nContent-Length: 0\r\n\r\n";
         let error = post_to_mock(moved.into()).await.1.unwrap_err();
         assert!(error.reason.contains("redirects are not followed"), "{error:?}");

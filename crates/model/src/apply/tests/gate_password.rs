@@ -151,6 +151,30 @@ fn a_credential_is_not_released_while_a_gate_serves_it() {
 }
 
 #[test]
+fn a_credential_that_a_gate_has_read_is_not_released_under_any_subscription() {
+    let release = || ReleaseCredential { name: name("orders-db"), reason: "moved".into() };
+    for is_by_target in [false, true] {
+        let (mut machine, mut edge) = (with_gate(), gate("edge"));
+        if is_by_target {
+            edge.subscription.all = false;
+            edge.subscription.targets.insert(machine.credential().target);
+            machine.ok(edge.clone());
+        }
+        machine.ok(crate::command::RecordSecretRead {
+            credential: name("orders-db"),
+            version: 1,
+            reader: Some(name("edge")),
+            address: String::new(),
+        });
+        machine.refused(Code::InUse, release());
+        edge.subscription.all = false;
+        edge.subscription.targets.clear();
+        machine.ok(edge);
+        machine.ok(release());
+    }
+}
+
+#[test]
 fn an_unreported_gate_stays_in_the_evidence_until_its_password_changes() {
     let mut machine = with_gate();
     machine.ok(ReportPasswords { passwords: Vec::new(), is_complete: false, ..report(1, false) });
