@@ -98,10 +98,18 @@ impl RevocationSet {
 
     fn apply_snapshot(&mut self, snapshot: &Snapshot) {
         self.complete_up_to = snapshot.revision;
+        let (had_snapshot, before) = (self.has_snapshot, std::mem::take(&mut self.versions));
         self.has_snapshot = true;
-        self.versions.clear();
         for listed in &snapshot.versions {
+            // Revocations are permanent, but a restored cluster may have lost one. An earlier snapshot shows a revocation
+            // by omitting the version although it lists a newer one.
+            let mut known =
+                before.get(&listed.credential).into_iter().flat_map(|it| it.range(listed.version..));
+            let was_revoked = known.next().is_some_and(|(version, standing)| {
+                if *version == listed.version { *standing == Standing::Revoked } else { had_snapshot }
+            });
             let standing = match listed.state.as_str() {
+                _ if was_revoked => Standing::Revoked,
                 "active" => Standing::Active,
                 "tainted" => Standing::Tainted,
                 "held" => Standing::Held,

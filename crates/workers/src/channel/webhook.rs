@@ -187,7 +187,11 @@ pub async fn post(
     if reply.status.is_success() {
         Ok(parse_receipt(&reply.body))
     } else {
-        Err(DeliveryError::from_reply(&reply))
+        let mut error = DeliveryError::from_reply(&reply);
+        if let Receipt::Failed { detail } = parse_receipt(&reply.body) {
+            error.reason = sanitize_text(&format!("{}: {detail}", error.reason));
+        }
+        Err(error)
     }
 }
 

@@ -124,11 +124,13 @@ impl State {
         for gate in self.consumers().values().filter(|consumer| consumer.settings.gate) {
             let has_listener = gate.subscription.covers_credential(name, &credential.target)
                 && hooks::has_fixed_password(self, &gate.name, name);
-            if has_listener || gate.subscription.credentials.contains(name) {
+            // A gate reads only the credentials of its listeners, however broad its subscription is.
+            let has_read = self.readers_of(credential).contains(&gate.name);
+            if has_listener || has_read || gate.subscription.credentials.contains(name) {
                 let message = format!(
                     "gate `{}` serves credential `{name}`, and its callers would lose their access: \
-                     connect them directly, and then remove the credential from the `subscription` of the \
-                     gate's consumer",
+                     connect them directly, and then list only the gate's other credentials in the \
+                     `subscription` of its consumer",
                     gate.name
                 );
                 return refuse(Code::InUse, message);
