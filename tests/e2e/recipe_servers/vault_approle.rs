@@ -2,8 +2,10 @@
 
 use std::process::Command;
 
-use harness::stage::{CREDENTIAL, Login, WITHIN, revocation::revoke};
+use harness::stage::{CREDENTIAL, Login, WITHIN, credential, revocation::revoke};
 use harness::{Openbao, eventually, surroundings};
+use model::resource::credential::Strategy;
+use revolve_client::v1;
 use serde_json::{Value, json};
 
 use super::server::{run_client, text};
@@ -101,6 +103,12 @@ async fn a_role_name_with_capitals_is_reported() {
     deployment.apply(target.with_access(&token).resources("Orders", "")).await;
     let output = deployment.cluster.cli(["credential", "check", CREDENTIAL, "-o", "json"]);
     assert!(format!("{output:?}").contains("write it as `orders`"), "{output:?}");
+
+    let strategy = Strategy::Overlapping { username: "orders".into() };
+    let second = v1::Credential { name: "second".into(), ..credential(&strategy) };
+    let request = v1::ApplyRequest { resources: vec![second.into()], ..Default::default() };
+    let error = deployment.client.apply(request).await.unwrap_err().to_string();
+    assert!(error.contains("ignores the case"), "{error}");
 }
 
 /// Logs in and reads a secret. Returns false if the secret ID is refused.

@@ -199,6 +199,23 @@ async fn a_host_that_breaks_after_the_removal_does_not_hold_up_the_replacement()
 }
 
 #[tokio::test]
+async fn a_host_that_is_down_and_no_longer_lists_the_revoked_key_gets_the_replacement() {
+    let mut stage = SshStage::start(2).await;
+    stage.declare(stage.target(&[]), credential("")).await.unwrap();
+    stage.rotate().await;
+    stage.servers[1].authorize("true");
+    stage.servers[1].stop();
+    let id = revoke(&stage, "key-compromise", 3_600_000).await;
+    eventually("the replacement", WITHIN, async || stage.versions().await.contains(&(2, "active".into())))
+        .await;
+    stage.save_current_key("new").await;
+
+    stage.servers[1].start().await;
+    wait_until_proven(&stage, &id).await;
+    assert_eq!(stage.accepted_by("new"), [true; 2]);
+}
+
+#[tokio::test]
 async fn a_revocation_reaches_a_host_that_was_removed_from_the_target() {
     let stage = SshStage::start(2).await;
     stage.declare(stage.target(&[]), credential("")).await.unwrap();
