@@ -83,7 +83,7 @@ pub async fn run(app: &App, args: RevokeArgs) -> CommandResult {
     }
     let short_timeout = Span(timeout.0.min(SHORT_WAIT_MS));
     if let Some(rotation) = wait_for_replacement(app, &client, credential, &status, short_timeout).await? {
-        follow_rotation(app, &client, &rotation, timeout).await?;
+        follow_rotation(app, &client, &rotation, status.revocation.at.0, timeout).await?;
     }
     let status = wait_for_acknowledgements(app, &client, &id, short_timeout).await?;
     let after = query::fetch_credential(&client, credential).await?;

@@ -55,7 +55,7 @@ pub async fn run(app: &App, args: RotateArgs) -> CommandResult {
         Err(error) => return Err(error.into()),
     };
     app.output.print_note(&format!("Rotating `{}` ({id})", args.name));
-    let rotation = follow_rotation(app, &client, &id, args.timeout).await?;
+    let rotation = follow_rotation(app, &client, &id, 0, args.timeout).await?;
     let credential = query::fetch_credential(&client, &rotation.credential).await?;
     if is_in_overlap(&rotation) && !readers::has_required_consumer(&client, &credential).await? {
         app.output.print_text(&Rotation::from(&rotation), &format!("{}\n", describe_overlap(&rotation)))?;
@@ -128,11 +128,12 @@ async fn find_schedule(client: &Client, name: &str) -> Result<v1::Schedule, Comm
     ))
 }
 
-/// Prints each step of a rotation once. Returns when the rotation has ended or will wait for a long time.
+/// Prints each step of a rotation from `since_ms` on, once. Returns when the rotation has ended or will wait for a long time.
 pub async fn follow_rotation(
     app: &App,
     client: &Client,
     id: &str,
+    since_ms: u64,
     timeout: Span,
 ) -> Result<v1::Rotation, CommandError> {
     let mut printed: Vec<v1::Passage> = Vec::new();
@@ -150,7 +151,7 @@ pub async fn follow_rotation(
             && query::fetch_credential(client, &rotation.credential)
                 .await
                 .is_ok_and(|it| it.stores.is_empty());
-        for passage in rotation.history.iter().filter(|passage| !printed.contains(passage)) {
+        for passage in rotation.history.iter().filter(|it| it.at_ms >= since_ms && !printed.contains(it)) {
             wait::print_step(&describe_step(passage, has_key_ring, has_no_store));
         }
         printed.clone_from(&rotation.history);

@@ -340,7 +340,7 @@ impl<'a> UndoRun<'a> {
             v1::TriggerScheduleRequest { name: self.plan.schedule.clone().ok_or_else(no_schedule)? };
         let id = self.client.trigger_schedule(request).await?.rotation;
         self.app.output.print_note(&format!("Rotating `{name}` ({id})"));
-        let mut followed = follow_rotation(self.app, &self.client, &id, self.args.timeout).await;
+        let mut followed = follow_rotation(self.app, &self.client, &id, 0, self.args.timeout).await;
         if let Err(CommandError::Local { exit: ExitKind::TimedOut, next, .. }) = &mut followed {
             *next = format!(
                 "nothing was removed; if the application is stopped, start it with its `revolve exec` line, and repeat \
