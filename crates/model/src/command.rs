@@ -167,6 +167,7 @@ macro_rules! commands {
 // Never reuse a number; 80 is reserved.
 crate::hooks::commands_with_features! {
     1 "clock.tick" Tick in engine;
+    937 "clock.lead" RecordClockLead in engine;
     12 "schedule.pause" PauseSchedule in resource::schedule;
     13 "schedule.resume" ResumeSchedule in resource::schedule;
     14 "schedule.trigger" TriggerSchedule in process::rotation;

@@ -31,7 +31,8 @@ pub struct TokioRuntime(pub Cluster);
 
 impl ReconcileRuntime for TokioRuntime {
     fn now(&self) -> Time {
-        self.0.now()
+        // Work is due by the state's time, which is ahead after the cluster has run with a fast clock.
+        self.0.now().max(self.0.local_state().now())
     }
 
     fn uptime(&self) -> Duration {

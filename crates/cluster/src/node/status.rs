@@ -65,7 +65,7 @@ pub struct ClusterNodeStatus {
     pub disk_full: bool,
     /// How far the wall clock is ahead of the trusted time, in milliseconds, if it is not followed.
     pub clock_offset_ms: Option<i64>,
-    /// How far the state's time is ahead of the trusted time. It stands still until that has caught up.
+    /// How far the state's time is ahead of the trusted time. It runs at half speed until that has caught up.
     pub state_lead: Option<Span>,
     /// Whether the members file can be written outside the data directory. The node needs it to find its cluster if the
     /// data directory is lost.

@@ -193,8 +193,7 @@ impl ProposalQueue {
     /// Gathers proposals into batches and commits them, until the node stops.
     pub(crate) async fn run(mut self, context: Arc<NodeContext>) {
         let slots = Arc::new(Semaphore::new(MAX_BATCHES_IN_FLIGHT));
-        // A leader's timestamps never decrease.
-        let mut now = Time::default();
+        let mut timestamps = Timestamps { base: Time::default(), base_at: Instant::now() };
         loop {
             // Acquire a slot first, so that proposals accumulate while none is free.
             let next = async {
@@ -209,7 +208,8 @@ impl ProposalQueue {
                 () = context.shutdown.cancelled() => return,
             };
             // Timestamps also never fall behind those of previous leaders.
-            now = now.max(context.view.state().now()).max(context.clock.now());
+            let now =
+                timestamps.at_least(context.view.state().now().max(context.clock.now()), Instant::now());
             let mut batch = ProposalBatchBuilder::default();
             batch.add(first, now);
             while !batch.is_full()
@@ -220,6 +220,24 @@ impl ProposalQueue {
             let context = Arc::clone(&context);
             tokio::spawn(async move { commit_batch(&context, batch.proposals, slot).await });
         }
+    }
+}
+
+/// A leader's timestamps never decrease. While they are ahead of the clock, as after the cluster has run with a
+/// fast one, they advance at half speed. Tokens then still expire and schedules run, and the clock catches up.
+struct Timestamps {
+    base: Time,
+    base_at: Instant,
+}
+
+impl Timestamps {
+    fn at_least(&mut self, earliest: Time, now: Instant) -> Time {
+        let advance_ms = u64::try_from(now.duration_since(self.base_at).as_millis() / 2).unwrap_or_default();
+        let advanced = Time(self.base.0.saturating_add(advance_ms));
+        if earliest > advanced {
+            *self = Self { base: earliest, base_at: now };
+        }
+        advanced.max(earliest)
     }
 }
 
@@ -265,6 +283,22 @@ impl BatchSlot {
         if self.permit.is_none() {
             let permit = Arc::clone(&self.slots).acquire_owned().await;
             self.permit = Some(permit.expect("the semaphore is never closed"));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timestamps_that_are_ahead_advance_at_half_speed_until_the_clock_catches_up() {
+        let start = Instant::now();
+        let mut timestamps = Timestamps { base: Time::default(), base_at: start };
+        let mut last = Time(1_000);
+        for clock_ms in 0..3_000 {
+            last = timestamps.at_least(last.max(Time(clock_ms)), start + Duration::from_millis(clock_ms));
+            assert_eq!(last, Time(clock_ms.max(1_000 + clock_ms / 2)));
         }
     }
 }

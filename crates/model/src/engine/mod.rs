@@ -2,6 +2,7 @@
 //! ledger.
 
 mod attempt_batch;
+mod clock;
 mod conditional;
 mod idempotency;
 mod internal_steps;
@@ -11,6 +12,7 @@ mod upgrade;
 
 pub use self::{
     attempt_batch::RecordAttempts,
+    clock::RecordClockLead,
     conditional::{AuthorizationBasis, IfGeneration, IfUnchanged},
     internal_steps::FinishSteps,
     tick::Tick,

@@ -16,10 +16,11 @@ use crate::{
     name::{ConsumerName, GrantId, RotationId, ScheduleName},
     outcome::CommandOutcome,
     process::attempt::Job,
+    stored,
     table::{
         LoadError, PreviousRow, Records, Row, RowRecord, RowRecordRef, StateDigest, Table, group::HasTable,
     },
-    time::Time,
+    time::{Span, Time},
 };
 
 /// Monotonic counters, and the few values that belong to no table.
@@ -45,6 +46,9 @@ pub struct StateCounters {
     pub leases: u64,
     /// The number of the last finding.
     pub findings: u64,
+    /// When the model time was last found to be ahead of the leader's clock, and by how much.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub clock_lead: Option<(Time, Span)>,
 }
 
 impl Row for StateCounters {

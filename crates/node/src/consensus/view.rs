@@ -33,7 +33,7 @@ pub struct ClusterView {
     /// The offset of this node's wall clock from the cluster's time in milliseconds, while the wall clock is being
     /// ignored.
     pub clock_offset_ms: Option<i64>,
-    /// How far the state's time is ahead of this node's clock. It stands still until the clock has caught up.
+    /// How far the state's time is ahead of this node's clock. It runs at half speed until that has caught up.
     pub state_lead: Option<Span>,
     /// When the certificate of the peer port expires.
     pub certificate_expires: Time,

@@ -205,8 +205,8 @@ impl ApiCall {
         Err(CallError::refused(Code::PoliciesChanged, "the policies kept changing during this request"))
     }
 
-    /// Refuses to begin or extend temporary access while the state's time stands still, because its expiry is counted
-    /// from that time.
+    /// Refuses to begin or extend temporary access while the state's time is ahead of the clock, because its expiry
+    /// is counted from that time.
     fn check_access_would_expire(&self, command: &Command) -> Result<(), CallError> {
         let sets_expiry =
             matches!(command, Command::IssueLease(_) | Command::RenewLease(_) | Command::ApproveGrant(_))
@@ -214,7 +214,7 @@ impl ApiCall {
         if sets_expiry && let Some(lead) = self.context.consensus.view().state_lead {
             let message = format!(
                 "temporary access would not expire on time, because the cluster's time is {lead} ahead of \
-                 the clock and stands still until that has caught up; see `revolve help RevolveClockOff`"
+                 the clock and runs at half speed until that has caught up; see `revolve help RevolveClockOff`"
             );
             return Err(CallError::refused(Code::InvalidRequest, message));
         }

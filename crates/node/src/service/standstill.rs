@@ -1,8 +1,9 @@
-//! Ends temporary access while the state's time stands still, as after the cluster has run with a fast clock.
+//! Handles a state whose time is ahead of the clock, as after the cluster has run with a fast one.
 //!
-//! Each node measures what remains of each lease, grant and token on its monotonic clock, from the moment
-//! that it finds the time to stand still. The leader ends those whose time has run out. A changed expiry
-//! cancels the timer.
+//! That time advances only with commands, and at half speed, so the leader proposes one every second. Leases,
+//! grants and tokens with a fixed lifetime must not last twice as long. Each node therefore measures what remains
+//! of them on its monotonic clock, and the leader ends those whose time has run out. A changed expiry cancels the
+//! timer.
 
 use std::{
     collections::BTreeMap,
@@ -12,16 +13,17 @@ use std::{
 
 use model::{
     State,
-    command::{Command, EndGrant, EndLeases, RevokeToken},
+    command::{Command, EndGrant, EndLeases, RecordClockLead, RevokeToken, Tick},
+    level::Level,
     name::{GrantId, TokenName},
     process::attempt::Job,
-    time::Time,
+    time::{Span, Time},
 };
 
 use super::context::ServiceContext;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-const REASON: &str = "it expired while the cluster's time stood still";
+const REASON: &str = "it expired while the cluster's time was ahead of the clock";
 
 pub(crate) async fn run(context: &ServiceContext) -> Infallible {
     let mut timers = ExpiryTimers::default();
@@ -30,8 +32,23 @@ pub(crate) async fn run(context: &ServiceContext) -> Infallible {
         let view = context.consensus.view();
         timers.update(&context.consensus.local(), view.state_lead.is_some(), Instant::now());
         if view.is_leader {
+            if let Some(lead) = view.state_lead {
+                advance_time(context, lead).await;
+            }
             timers.end_elapsed(context, Instant::now()).await;
         }
+    }
+}
+
+async fn advance_time(context: &ServiceContext, lead: Span) {
+    let command: Command = if context.consensus.local().level() >= Level::SIXTH {
+        // The command's own timestamp is later than the one whose lead was measured.
+        RecordClockLead { lead: Span(lead.0.saturating_add(1_000)) }.into()
+    } else {
+        Tick {}.into()
+    };
+    if let Err(error) = context.consensus.propose("system".into(), command).await {
+        tracing::debug!(%error, "failed to advance the cluster's time");
     }
 }
 
@@ -50,7 +67,7 @@ impl TemporaryAccess {
             }
             Self::Token(name) => {
                 let token = state.tokens().get(name).filter(|token| token.is_live(state.now()))?;
-                // No renewal becomes due while the time stands still, so a timer would lock out a holder
+                // Renewals become due by the state's time, so a timer could lock out a holder
                 // that may renew. Revoking a reusable invitation would also revoke its workers.
                 let is_exempt = token.is_refreshable()
                     || token.terms.has_sliding_expiry()
@@ -83,9 +100,9 @@ struct ExpiryTimer {
 }
 
 impl ExpiryTimers {
-    fn update(&mut self, state: &State, stands_still: bool, now: Instant) {
+    fn update(&mut self, state: &State, is_ahead: bool, now: Instant) {
         self.0.retain(|access, timer| access.expiry(state) == Some(timer.expires));
-        if !stands_still {
+        if !is_ahead {
             return;
         }
         let grants = state.open_jobs().filter_map(|job| match job {
@@ -127,7 +144,6 @@ mod tests {
         command::{ApproveGrant, IssueLease, PutLeaseTemplate, PutTarget, RequestGrant},
         outcome::CommandEffect,
         resource::target::SecretPolicy,
-        time::Span,
     };
 
     use super::*;
@@ -190,12 +206,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn temporary_access_ends_on_the_monotonic_clock_only_if_the_time_has_stood_still() {
-        for stands_still in [false, true] {
+    async fn temporary_access_ends_on_the_monotonic_clock_only_if_the_time_has_been_ahead() {
+        for is_ahead in [false, true] {
             let (node, start) = (node_with_temporary_access(), Instant::now());
             let mut timers = ExpiryTimers::default();
-            timers.update(&node.context.consensus.local(), stands_still, start);
-            for (seconds, has_ended) in [(599, false), (601, stands_still)] {
+            timers.update(&node.context.consensus.local(), is_ahead, start);
+            for (seconds, has_ended) in [(599, false), (601, is_ahead)] {
                 let now = start + Duration::from_secs(seconds);
                 // The timers keep running after the clock has caught up.
                 timers.update(&node.context.consensus.local(), false, now);

@@ -312,6 +312,7 @@ fn is_routine(logged: &LoggedCommand) -> bool {
         matches!(
             stamped.command,
             Command::Tick(_)
+                | Command::RecordClockLead(_)
                 | Command::ReportInstance(_)
                 | Command::ConnectInstance(_)
                 | Command::ConfirmConnections(_)

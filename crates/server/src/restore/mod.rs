@@ -33,7 +33,7 @@ use model::{
     restore::UndoSummary,
     sealed::Ciphertext,
     table::{Row as _, RowRecord},
-    time::Time,
+    time::{Span, Time},
 };
 pub use node::ledger_file;
 use node::{config::JoinedNode, service::feed::snapshot::REVISION_GAP};
@@ -338,12 +338,13 @@ fn replay_ledger(
     let records = ConsumerRecordSet::read(plan.consumers)?;
     records.check_consistent(state, newest)?;
     let last_known = newest.map(|newest| last_revision(newest, head)).transpose()?.unwrap_or_default();
-    let (backup_info, complete_until) = (base.info.clone(), base.complete_until);
+    let (backup_info, complete_until) = (base.info.clone(), state.clock_time(base.complete_until));
     let options = check_loss(plan, base, records.merged, last_known.max(state.revision()), is_complete)?;
     let options = RestoreParams { at: restore_time(plan, state, newest)?, ..options };
     let entries = newest.map(|newest| newest.entries_after(head.sequence)).transpose()?;
-    let summary =
+    let mut summary =
         state.restore(entries.into_iter().flatten().map(|entry| Ok::<_, RestoreError>(entry?)), &options)?;
+    summary.last_entry_at = summary.last_entry_at.map(|at| state.clock_time(at));
     let is_ahead = summary.last_entry_at.unwrap_or_default().max(complete_until).lead_over(plan.at).is_some();
     let is_unchecked = options.accepted_loss.is_some() || state.level() < Level::FIFTH;
     let pipelines =
@@ -364,31 +365,35 @@ fn replay_ledger(
     })
 }
 
-/// The time of a restore identifies its timeline. If the sources are ahead of the clock, each restore from them starts at
-/// their last timestamp, so this one must pass the timelines that earlier ones have begun there. A timeline that began
-/// much later is ignored, because passing it would make the cluster's time stand still for longer.
+/// The time of a restore identifies its timeline. If the sources are ahead of the clock, each restore from them
+/// starts at their last timestamp, so this one must pass the timelines that earlier ones have begun there. A
+/// timeline that began much later is ignored, because passing it would put the cluster's time further ahead.
 fn restore_time(
     plan: &RestorePlan<'_>,
     state: &State,
     newest: Option<&LedgerSource>,
 ) -> Result<Time, RestoreError> {
-    let Some(archive) = &plan.access.archive else { return Ok(plan.at) };
     let mut sources_end = state.now();
     if let Some(newest) = newest {
-        for entry in newest.entries_after(newest.last.sequence.saturating_sub(1))? {
+        let unseen_after = newest.last.sequence.saturating_sub(1).max(state.ledger_head().sequence);
+        for entry in newest.entries_after(unseen_after)? {
             sources_end = sources_end.max(entry?.statement()?.at);
         }
     }
-    if sources_end < plan.at {
+    if sources_end <= plan.at {
         return Ok(plan.at);
     }
     // A restore from a file must also work while the archive is down.
-    let used = tokio::runtime::Handle::current()
-        .block_on(archive.used_timelines(&state.cluster_name()))
-        .inspect_err(|error| tracing::warn!(%error, "failed to list the timelines in the archive"))
-        .unwrap_or_default();
-    let last = used.into_iter().rfind(|timeline| Time(*timeline).lead_over(sources_end).is_none());
-    Ok(last.map_or(plan.at, |timeline| plan.at.max(Time(timeline.saturating_add(1)))))
+    let used = plan.access.archive.as_ref().and_then(|archive| {
+        tokio::runtime::Handle::current()
+            .block_on(archive.used_timelines(&state.cluster_name()))
+            .inspect_err(|error| tracing::warn!(%error, "failed to list the timelines in the archive"))
+            .ok()
+    });
+    let latest = sources_end.plus(Span::minutes(1));
+    let last = used.into_iter().flatten().map(Time).filter(|at| *at <= latest).fold(sources_end, Time::max);
+    // The archive does not know unconfirmed restores, so the milliseconds of the clock tell those apart.
+    Ok(last.plus(Span(1 + plan.at.0 % 1_000)))
 }
 
 /// Checks for lost events by comparing the last known revision with the last one that was seen.

@@ -1,7 +1,7 @@
 use std::{fs, sync::Arc};
 
 use model::{
-    command::CreateRevocation,
+    command::{CreateRevocation, RaiseLevel, RecordClockLead},
     feed::event::{Event, EventSubject as Of, ReasonCode, RevocationSubject},
     ledger::LedgerEntry,
     time::Span,
@@ -176,6 +176,24 @@ fn a_restore_claims_no_completeness_for_a_moment_in_the_future() {
         let report = fixture.restore_at(Time(now.0 - behind_ms), &ledgers, &[], None).unwrap();
         assert_eq!(report.complete_until.is_some(), is_known, "{behind_ms}");
     }
+}
+
+#[test]
+fn a_backup_whose_timestamps_were_ahead_is_complete_until_the_time_of_the_clock() {
+    let mut fixture = RestoreFixture::with_credentials();
+    fixture.cluster.apply("node-1", RaiseLevel { to: Level::SIXTH }.into()).unwrap();
+    fixture.cluster.apply("system", RecordClockLead { lead: Span::hours(1) }.into()).unwrap();
+    let stamped = fixture.cluster.local().now();
+    fixture.backup = fixture.path("backup-while-ahead");
+    fixture.write_backup();
+    fixture.revoke("c-2");
+    let (ledgers, clock) = ([fixture.export("ledger")], Time(stamped.0 - Span::hours(1).0));
+    for restored_at in [clock.plus(Span::minutes(1)), stamped.plus(Span::days(1))] {
+        let report = fixture.restore_at(restored_at, &ledgers, &[], None).unwrap();
+        assert_eq!((report.complete_until, report.summary.last_entry_at), (Some(clock), Some(clock)));
+    }
+    let caught_up = stamped.plus(Span::hours(1));
+    assert_eq!(fixture.cluster.local().clock_time(caught_up), caught_up);
 }
 
 #[test]

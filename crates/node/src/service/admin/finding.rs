@@ -74,20 +74,22 @@ pub fn matching_findings(call: &ApiCall, state: &State, filter: &FindingFilter) 
     run_blocking(|| {
         let mut findings =
             state.findings_of_kinds(filter.kinds(), &ResourceSelector::default(), call.now(), &unreachable);
-        findings.extend(view.state_lead.map(|lead| time_stands_still(state.now(), lead)));
+        findings.extend(view.state_lead.map(|lead| time_is_ahead(state.now(), lead)));
         filter.select(findings)
     })
 }
 
 /// The model cannot derive this finding, because it knows no time but its own.
-fn time_stands_still(at: Time, lead: Span) -> Finding {
+fn time_is_ahead(at: Time, lead: Span) -> Finding {
     let text = format!(
-        "The cluster's time is {lead} ahead of the clock, and stands still until {at}. Until then, overlaps \
-         and retries wait, renewable tokens do not expire, and new leases and grants are refused."
+        "The cluster's time is {lead} ahead of the clock, and runs at half speed until {}. Until then, \
+         schedules, overlaps and the expiry of renewable tokens take twice as long, and new leases and grants \
+         are refused.",
+        at.plus(lead)
     );
     let (since, next_step) = (Time(at.0.saturating_sub(lead.0)), "revolve help RevolveClockOff".to_owned());
     Finding {
-        cause: "the cluster's time stands still".to_owned(),
+        cause: "the cluster's time is ahead of the clock".to_owned(),
         ..Finding::new(Kind::ScheduleDelayed, "cluster".to_owned(), since, text, next_step)
     }
 }

@@ -116,8 +116,10 @@ pub(super) async fn refresh_token(
     // Return the new secret only if the renewal has stored it.
     let successor =
         successor.filter(|bearer| token.is_some_and(|token| token.accepts_secret(&bearer.hash(), now)));
+    // The holder plans its next refresh by its own clock, and must not be late if the cluster's time is ahead.
+    let lead = call.context.consensus.view().state_lead.unwrap_or_default();
     Ok(v1::RefreshTokenResponse {
-        expires_ms: token.and_then(|token| token.expires).map_or(0, |at| at.0),
+        expires_ms: token.and_then(|token| token.expires).map_or(0, |at| at.0.saturating_sub(lead.0)),
         token: successor.map(|bearer| bearer.to_text().expose_secret().to_owned()).unwrap_or_default(),
     })
 }
