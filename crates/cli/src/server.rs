@@ -115,6 +115,12 @@ async fn run_until_stopped(
     let mut hangup = signal(SignalKind::hangup()).context("cannot wait for SIGHUP")?;
     let running_config = read_raw_config(path)?;
     let listeners = NodeListeners::bind(&config).await?;
+    if config.history.backup_window().is_none_or(|window| window.0 == 0) {
+        tracing::warn!(
+            "the continuous backup is off, so this node cannot notice if the cluster's disks were rolled back, \
+             and would then accept tokens that were revoked since; see `revolve help restore`"
+        );
+    }
     let shutdown = CancellationToken::new();
     // Handle signals during the start, which may wait for the service that unwraps the root key, or for admission.
     let mut starting = Server::start(config, listeners, shutdown.clone());

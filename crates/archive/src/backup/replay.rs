@@ -124,6 +124,24 @@ impl BackupListing {
         Ok(Self { archive, cluster, roots, timeline, files, head })
     }
 
+    /// Lists the full backups of the newest timeline, if that is later than the one of `state` and not superseded.
+    pub async fn read_later(
+        archive: Arc<Archive>,
+        state: &State,
+        roots: Vec<Arc<RootKey>>,
+    ) -> Result<Option<Self>, HistoryError> {
+        let cluster = state.cluster_name();
+        let mut files = archive.list_files(&cluster, FULL_DIR).await?;
+        files.retain(|file| file.timeline > state.timeline_id());
+        if !files.is_empty() {
+            let [_, superseded] = archive.list_writers(&cluster).await?;
+            files.retain(|file| !superseded.contains(&file.timeline));
+        }
+        let Some(timeline) = files.last().map(|file| file.timeline) else { return Ok(None) };
+        files.retain(|file| file.timeline == timeline);
+        Ok(Some(Self { archive, cluster, roots, timeline, files, head: 0 }))
+    }
+
     #[must_use]
     pub const fn timeline(&self) -> u64 {
         self.timeline

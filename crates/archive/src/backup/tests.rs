@@ -309,6 +309,19 @@ async fn the_head_of_a_successor_shows_a_takeover_whose_own_file_has_expired() {
 }
 
 #[tokio::test]
+async fn the_writer_resets_the_age_of_the_files_that_record_its_takeover() {
+    let timeline = Timeline::new(4, "test");
+    timeline.store(&[(2, 2), (2, 4)]).await;
+    let (archive, roots, restored) = (&timeline.archive, timeline.roots(), timeline.restored(4, hour(5)));
+    archive.take_over(&restored, &roots, hour(6)).await.unwrap();
+    let path = timeline.writers_file("0000000000000.superseded");
+    fs::File::open(&path).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    archive.renew_takeovers(&restored).await.unwrap();
+    assert!(fs::metadata(&path).unwrap().modified().unwrap() > std::time::UNIX_EPOCH);
+    assert!(matches!(timeline.write_head(4).await, Err(HistoryError::Superseded { .. })));
+}
+
+#[tokio::test]
 async fn another_file_of_the_cluster_cannot_stand_in_for_a_takeover() {
     let timeline = Timeline::new(4, "test");
     timeline.write_head(4).await.unwrap();

@@ -3,6 +3,7 @@
 //! - The writer keeps the file `writers/TIMELINE.head` current. It describes the newest upload, so one request shows a node
 //!   whether its disks are older than the archive. The writer also rewrites it when idle, to show that it is running.
 //! - A takeover creates `writers/TIMELINE.superseded` for every other timeline. These files are never changed or pruned.
+//!   The writer stores them again regularly, so that a bucket's lifecycle rule does not expire them.
 //! - The writer looks for that file after each upload and before it records the upload, so no rotation of a superseded
 //!   cluster gets past its wait for the archive.
 //! - The root key authenticates both kinds of files, because access to the archive must not be enough to stop a cluster.
@@ -157,6 +158,18 @@ impl Archive {
         Ok(())
     }
 
+    /// Stores the `superseded` files of the other timelines again, which resets their age.
+    pub async fn renew_takeovers(&self, state: &State) -> Result<(), HistoryError> {
+        let cluster = state.cluster_name();
+        let [_, superseded] = self.list_writers(&cluster).await?;
+        for timeline in superseded.into_iter().filter(|timeline| *timeline != state.timeline_id()) {
+            if let Some(bytes) = self.get_if_exists(&file_path(&cluster, timeline, SUPERSEDED)).await? {
+                self.put(state, WRITERS_DIR, &file_name(timeline, SUPERSEDED), bytes).await?;
+            }
+        }
+        Ok(())
+    }
+
     pub(super) async fn read_head(
         &self,
         cluster: &str,
@@ -197,7 +210,7 @@ impl Archive {
     }
 
     /// Fails if a later restore has written its head file after this cluster's last upload. That shows the
-    /// takeover even if a lifecycle rule has deleted the `superseded` file, which is never rewritten.
+    /// takeover even if a lifecycle rule has deleted the `superseded` file.
     async fn check_no_successor(
         &self,
         state: &State,

@@ -3,10 +3,16 @@
 use std::path::Path;
 
 use document::{Backup, ContinuousBackup, Hex, RestoreDrill, RestoreSummary, Timestamp};
-use model::{name::CredentialName, time::Time};
+use model::{
+    name::CredentialName,
+    time::{Span, Time},
+};
 use server::{backup::BackupInfo, restore::RestoreReport};
 
 use crate::output::{Output, TextView, escape_line, time_format};
+
+/// The leader reads the archive's files back only every few hours. The status points that out after this long.
+const RECENT_VERIFICATION: Span = Span::minutes(30);
 
 pub fn describe_backup(file: &Path, info: &BackupInfo, opened: bool) -> Backup {
     Backup {
@@ -56,8 +62,8 @@ pub fn describe_restore(report: &RestoreReport, data: &Path) -> RestoreSummary {
     }
 }
 
-/// Lists what the restored state may lack. The list is never empty, because changes may have followed the end of
-/// every source.
+/// Describes the changes that the restored state may be missing. The result is never empty, because the original
+/// cluster may have committed changes that none of the restore's sources contains.
 fn describe_possible_losses(report: &RestoreReport) -> Vec<String> {
     let mut missing = match (report.complete_until, report.summary.last_entry_at) {
         (None, _) => vec![
@@ -99,7 +105,10 @@ pub fn describe_progress(backup: &ContinuousBackup, output: &Output) -> String {
     };
     match backup.verified.0 {
         0 => format!("{position}; not verified yet"),
-        _ => format!("{position}; verified {}", relative(backup.verified)),
+        at if output.now().since(Time(at)) < RECENT_VERIFICATION => {
+            format!("{position}; verified {}", relative(backup.verified))
+        }
+        _ => format!("{position}; verified {}, so later damage may be undetected", relative(backup.verified)),
     }
 }
 

@@ -19,7 +19,7 @@ use super::BackupArchive;
 const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(30 * 60);
 
 pub struct NodeArchive {
-    node: NodeId,
+    pub(super) node: NodeId,
     pub(super) cluster: Cluster,
     pub(super) archive: Arc<Archive>,
     keys: Arc<Keyring>,
@@ -58,13 +58,14 @@ impl NodeArchive {
     /// Stops the node if a restored cluster has taken the archive over.
     pub(super) async fn read_position(&self) -> Result<ArchivePosition, HistoryError> {
         let state = self.cluster.local_state();
-        let position = match self.archive.read_position(&state, &self.keys.root_keys(&state)).await {
-            Err(HistoryError::OtherWriter) if !state.is_observing() => {
-                let successor = self.find_later_restore(&state).await;
-                Err(successor.map_or(HistoryError::OtherWriter, |at| HistoryError::Superseded { at }))
-            }
-            position => position,
-        };
+        let mut position = self.archive.read_position(&state, &self.keys.root_keys(&state)).await;
+        // The files in `writers/` that show a takeover may have expired.
+        if matches!(position, Ok(_) | Err(HistoryError::OtherWriter))
+            && !state.is_observing()
+            && let Some(at) = self.find_later_restore(&state).await?
+        {
+            position = Err(HistoryError::Superseded { at });
+        }
         self.stop_if_superseded(position)
     }
 
@@ -72,12 +73,16 @@ impl NodeArchive {
     /// names are not authenticated. An earlier writer does not count: this cluster must run in order to take
     /// the archive over from it. Nor does a backup below feature level 6, because a trial restore of an
     /// earlier release wrote to the archive without a takeover.
-    async fn find_later_restore(&self, state: &State) -> Option<Time> {
+    async fn find_later_restore(&self, state: &State) -> Result<Option<Time>, HistoryError> {
         let (archive, roots) = (Arc::clone(&self.archive), self.keys.root_keys(state));
-        let listing = BackupListing::read(archive, state.cluster_name(), roots).await.ok()?;
-        let timeline = Some(listing.timeline()).filter(|other| *other > state.timeline_id())?;
-        let backup = spawn_blocking(move || listing.begin(Time::MAX)).await.ok()?.ok()?;
-        (backup.state.level() >= Level::SIXTH).then_some(Time(timeline))
+        let Some(listing) = BackupListing::read_later(archive, state, roots).await? else { return Ok(None) };
+        let began_at = Time(listing.timeline());
+        match spawn_blocking(move || listing.begin(Time::MAX)).await.map_err(|error| self.failure(&error))? {
+            Ok(backup) => Ok((backup.state.level() >= Level::SIXTH).then_some(began_at)),
+            Err(error @ HistoryError::Storage { .. }) => Err(error),
+            // Write access to the archive must not be enough to stop the cluster.
+            Err(_) => Ok(None),
+        }
     }
 
     /// After a rollback of the cluster's disks, the archive has the only copy of later changes. The node must then stop,
@@ -169,6 +174,18 @@ impl NodeArchive {
         self.archive.write_head(state, head, &self.keys.root_keys(state)).await
     }
 
+    async fn check_files_if_due(
+        &self,
+        state: &State,
+        session: &mut WriterSession,
+    ) -> Result<(), HistoryError> {
+        if Instant::now() < session.next_file_check {
+            return Ok(());
+        }
+        session.next_file_check = Instant::now() + FILE_CHECK_INTERVAL;
+        self.archive.check_recorded_files(state).await
+    }
+
     /// The key that wraps the data keys, because a restore needs that one too.
     fn root_key(&self, state: &State) -> Result<Arc<RootKey>, HistoryError> {
         self.keys
@@ -220,6 +237,8 @@ impl BackupArchive for NodeArchive {
                 }
                 bytes = self.archive.store_log(state, entries, commands, self.root_key(state)?).await?;
                 session.last_log = Some(entries);
+                // A busy cluster sends no heartbeats.
+                self.check_files_if_due(state, session).await?;
                 Ok(Some(BackupInfo::of(state, entries.1, 0)))
             };
             let upload = upload.await;
@@ -248,9 +267,8 @@ impl BackupArchive for NodeArchive {
             let mut slot = self.session.lock().await;
             let session = self.open_session(&mut slot).await?;
             let mut checked = session.check_continues_log();
-            if checked.is_ok() && Instant::now() >= session.next_file_check {
-                session.next_file_check = Instant::now() + FILE_CHECK_INTERVAL;
-                checked = self.archive.check_recorded_files(state).await;
+            if checked.is_ok() {
+                checked = self.check_files_if_due(state, session).await;
             }
             self.finish_write(state, &mut slot, checked.map(|()| None)).await
         })
@@ -282,7 +300,8 @@ impl BackupArchive for NodeArchive {
             spawn_blocking(move || listing.verify(&point).map(drop))
                 .await
                 .map_err(|error| self.failure(&error))??;
-            self.archive.prune_backups(&state, timeline, cutoff).await
+            self.archive.prune_backups(&state, timeline, cutoff).await?;
+            self.archive.renew_takeovers(&state).await
         })
     }
 }

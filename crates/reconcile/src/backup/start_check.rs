@@ -2,35 +2,57 @@
 //!
 //! - The node's fence stays closed until the archive has responded. If the archive is ahead of this node, the fence stays
 //!   closed until a quorum has shown that the cluster has everything that the archive has.
-//! - An archive that is unavailable must not take the cluster down, so the node then starts, and the leader checks later.
+//! - An archive that is unavailable must not take a running cluster down. If the cluster has served within the last
+//!   minutes, the node therefore starts, and the leader checks later. An idle leader commits ticks to show that it serves.
+//! - Disks that were rolled back, and those of a replaced cluster, look like a cluster that has been down for longer. Such a
+//!   node waits for the archive. No node commits anything while it waits, because that would look like a running cluster.
 //! - A node that this check has stopped before does not start without the archive. The stop file records the reason.
 
-use std::{fs, io, path::PathBuf, time::Duration};
+use std::{fs, io, path::PathBuf, sync::Arc, time::Duration};
 
 use archive::{HistoryError, backup::Replay};
+use cluster::Cluster;
 use history::files;
-use model::{command::StampedCommand, ledger::LedgerFact};
-use tokio::time::{sleep, timeout};
+use model::{
+    State,
+    command::{StampedCommand, Tick},
+    ledger::LedgerFact,
+    time::Span,
+};
+use tokio::{
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
 use workers::backup::BackupInfo;
 
 use super::NodeArchive;
 
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(5);
 const QUORUM_RETRY_DELAY: Duration = Duration::from_millis(100);
+const ARCHIVE_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// A cluster that has been down for at most this long may start without its archive.
+const MAX_RESTART_TIME: Span = Span::minutes(5);
+/// The leader commits a tick when the cluster has been idle for this long.
+const MAX_IDLE_TIME: Span = Span::minutes(1);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const STOP_FILE: &str = "stopped-by-archive";
 
 impl NodeArchive {
-    /// Opens or closes the fence. This waits for a quorum, and for the confirmation of a restore, without a limit.
+    /// Opens or closes the fence, and then runs until it is dropped, unless the cluster is a rehearsal.
     pub async fn check_at_start(&self) {
         if self.cluster.local_state().is_rehearsal() {
             return self.fence.open();
         }
         let stop_file = self.stop_file();
-        let outcome = match (self.compare_with_archive().await, fs::read_to_string(&stop_file)) {
+        let outcome = match (self.compare_or_wait().await, fs::read_to_string(&stop_file)) {
             (Ok(()), _) => files::remove_if_exists(&stop_file),
             (Err(error), Err(unread)) if unread.kind() == io::ErrorKind::NotFound => {
                 if self.fence.stop_reason().is_none() {
-                    tracing::warn!(%error, "failed to compare the state with the archive; starting anyway");
+                    tracing::warn!(
+                        %error,
+                        "failed to compare the state with the archive; starting anyway, although a rollback of \
+                         the disks or a takeover would go unnoticed until the archive can be read"
+                    );
                 }
                 Ok(())
             }
@@ -47,6 +69,66 @@ impl NodeArchive {
                 Ok(_) | Err(HistoryError::OtherWriter) => {}
                 Err(error) => tracing::debug!(%error, "failed to look for a takeover of the archive"),
             }
+        }
+        loop {
+            sleep(IDLE_CHECK_INTERVAL).await;
+            self.tick_if_idle().await;
+        }
+    }
+
+    async fn tick_if_idle(&self) {
+        let is_leader = self.cluster.watch().borrow().is_leader;
+        let is_idle = self.cluster.now().since(self.cluster.local_state().now()) >= MAX_IDLE_TIME;
+        if is_leader
+            && is_idle
+            && self.fence.is_open()
+            && let Err(error) = self.cluster.propose(self.node.to_string().into(), Tick {}.into()).await
+        {
+            tracing::debug!(%error, "failed to record that the cluster is running");
+        }
+    }
+
+    /// Retries while the archive cannot be read and nothing else shows that this node's data is current.
+    async fn compare_or_wait(&self) -> Result<(), HistoryError> {
+        let mut is_waiting = false;
+        loop {
+            let error = match self.compare_with_archive().await {
+                Err(error @ (HistoryError::Storage { .. } | HistoryError::Damaged { .. })) => error,
+                compared => return compared,
+            };
+            // Once the node waits, only what it receives from a running leader can change the answer.
+            let state = if is_waiting { self.cluster.local_state() } else { self.read_own_state().await };
+            if self.stop_file().exists() || self.may_start_unchecked(&state, is_waiting) {
+                return Err(error);
+            }
+            if !is_waiting {
+                tracing::error!(
+                    %error,
+                    "this node serves nothing until it can read the archive or reach a running cluster, because \
+                     its data is from {} and may lack later revocations; if you are sure that the disks were not \
+                     rolled back and that no restore has replaced this cluster, start the nodes without \
+                     `history.backup_days` until the archive works",
+                    state.now()
+                );
+            }
+            is_waiting = true;
+            sleep(ARCHIVE_RETRY_DELAY).await;
+        }
+    }
+
+    fn may_start_unchecked(&self, state: &State, is_waiting: bool) -> bool {
+        let (now, last_served) = (self.cluster.now(), state.clock_time(state.now()));
+        let is_recent = now.since(last_served) <= MAX_RESTART_TIME && last_served.lead_over(now).is_none();
+        // A restored state has no backup until it is confirmed.
+        let has_backup = state.backup_progress().is_some_and(|progress| progress.archived.index > 0);
+        is_recent || !(has_backup || is_waiting)
+    }
+
+    async fn read_own_state(&self) -> Arc<State> {
+        let cluster = self.cluster.clone();
+        match spawn_blocking(move || replay_own_log(&cluster).map(|(replay, _)| replay.state)).await {
+            Ok(Ok(state)) => Arc::new(state),
+            Ok(Err(_)) | Err(_) => self.cluster.local_state(),
         }
     }
 
@@ -89,15 +171,8 @@ impl NodeArchive {
         self.fence.close(reason);
     }
 
-    /// Replays the end of the log too, because a node that starts after a crash has not applied it yet.
     fn unarchived_revocations(&self) -> io::Result<Vec<String>> {
-        let node = self.cluster.read_as_survivor()?;
-        let (stored, info) =
-            (node.state.ledger_head().sequence, BackupInfo::of(&node.state, node.applied, 0));
-        let mut replay = Replay::from_state(node.state, node.applied, info);
-        for (index, command) in &node.commands {
-            replay.apply(*index, &StampedCommand::decode(command).map_err(io::Error::other)?);
-        }
+        let (replay, stored) = replay_own_log(&self.cluster)?;
         let archived = replay.state.backup_progress().map_or(0, |progress| progress.archived.ledger);
         // A restored cluster that has archived nothing shares the ledger up to its restore.
         let shared = replay.state.restoration().get(&0).map_or(0, |it| it.ledger.sequence).max(archived);
@@ -113,6 +188,18 @@ impl NodeArchive {
     fn stop_file(&self) -> PathBuf {
         self.data_dir.join(STOP_FILE)
     }
+}
+
+/// Replays the end of the log, because a node that starts after a crash has not applied it yet. Also returns the
+/// last ledger entry that the node had applied.
+fn replay_own_log(cluster: &Cluster) -> io::Result<(Replay, u64)> {
+    let node = cluster.read_as_survivor()?;
+    let (stored, info) = (node.state.ledger_head().sequence, BackupInfo::of(&node.state, node.applied, 0));
+    let mut replay = Replay::from_state(node.state, node.applied, info);
+    for (index, command) in &node.commands {
+        replay.apply(*index, &StampedCommand::decode(command).map_err(io::Error::other)?);
+    }
+    Ok((replay, stored))
 }
 
 fn withdraws_access(fact: &LedgerFact) -> bool {

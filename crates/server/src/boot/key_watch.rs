@@ -48,7 +48,8 @@ pub(super) async fn run(node: Arc<NodeContext>, shutdown: CancellationToken) {
         }
         let ids: Vec<RootKeyId> = node.keys.root_keys(&state).iter().map(|root| root.id()).collect();
         certificates.update(ids, is_due, || node.apply_root_keys(&state));
-        if is_due {
+        // A command would make a cluster that waits for its archive look as if it were running.
+        if is_due && node.fence.is_open() {
             announce_root_keys(&node, &state).await;
         }
         tokio::select! {

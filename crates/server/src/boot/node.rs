@@ -49,6 +49,7 @@ const CALL_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node that stops waits for the archive to take the rest of the log.
 const LAST_UPLOAD_TIMEOUT: Duration = Duration::from_secs(5);
 const ANNOUNCE_RETRY: Duration = Duration::from_millis(200);
+const FENCE_POLL: Duration = Duration::from_millis(20);
 
 /// Reads the node's current root key, followed by the next one if there is one.
 pub(crate) async fn read_root_keys(config: &NodeConfig) -> Result<Vec<workers::RootKey>, ServerError> {
@@ -364,6 +365,10 @@ async fn announce_node(node: Arc<NodeContext>, shutdown: CancellationToken) {
         client_address: listen.advertise.clone().unwrap_or_else(|| listen.client.to_string()),
         version: node::version::current_version().to_owned(),
     };
+    // A command would make a cluster that waits for its archive look as if it were running.
+    while !node.fence.is_open() && !shutdown.is_cancelled() {
+        shutdown.run_until_cancelled(tokio::time::sleep(FENCE_POLL)).await;
+    }
     while !shutdown.is_cancelled() {
         match node.cluster.propose(node.actor().into(), command.clone().into()).await {
             Ok(Ok(_)) => return,
