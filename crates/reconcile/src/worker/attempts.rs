@@ -24,6 +24,10 @@ use crate::{ReconcileContext, runtime};
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// How long a step with [`ArchiveWait::Briefly`] waits for the archive before it goes on.
 const BRIEF_ARCHIVE_WAIT: Duration = Duration::from_secs(1);
+/// How often a running step checks whether an ending waits for it.
+const CANCELLATION_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long such a step may go on. If it finishes, the ending need not be repeated and its replacement need not wait.
+const CANCELLATION_GRACE: Duration = Duration::from_secs(4);
 
 /// Performs a step, and those of its job that are ready right after it. Each timeout starts before the step's intent is
 /// proposed, so it expires before the model's timeout, which starts at the commit.
@@ -49,6 +53,7 @@ pub(super) async fn run_attempts(guard: &StepGuard, first: &WorkItem) {
             biased;
             outcome = execute_step(context, job, fence, proposed_at) => outcome,
             true = is_watch_cancelled(context, job, fence) => return,
+            outcome = abandon_for_ending(context, job, fence) => outcome,
         };
         let begin_next_on = guard.may_continue(&context.consensus.local(), job).then_some(context.node);
         proposed_at = context.runtime.uptime();
@@ -68,6 +73,18 @@ async fn is_watch_cancelled(context: &ReconcileContext, job: Job, fence: u64) ->
         }
     }
     false
+}
+
+/// Returns an unknown outcome once the attempt is cancelled and has delayed the end of a login for too long.
+async fn abandon_for_ending(context: &ReconcileContext, job: Job, fence: u64) -> StepOutcome {
+    loop {
+        context.runtime.sleep(CANCELLATION_POLL_INTERVAL).await;
+        let delays_ending = context.consensus.local().is_ending_delayed_by(job, fence);
+        if delays_ending {
+            context.runtime.sleep(CANCELLATION_GRACE).await;
+            return StepOutcome::Unknown { message: "it was cancelled, and did not finish in time".into() };
+        }
+    }
 }
 
 /// Performs the internal steps that would follow `first` on a copy of the state. Returns one command for all steps.

@@ -146,11 +146,15 @@ impl Apply for FinishAttempt {
         let was_cancelled = progress.attempt.is_none() && progress.retry.cancelled_fence == Some(self.fence);
         if was_cancelled {
             let has_changed = state.record_attempt_ended(self.job, self.fence, &self.outcome);
-            // A failed request may still reach the target or store, so wait for the deadline.
-            return Ok(match (state.must_await_deadline(self.job, &self.outcome), has_changed) {
-                (true, false) => CommandEffect::Unchanged,
-                (true, true) => CommandEffect::Changed,
-                (false, _) => state.release_cancelled_attempt(self.job),
+            if !state.must_await_deadline(self.job, &self.outcome) {
+                return Ok(state.release_cancelled_attempt(self.job));
+            }
+            // A failed request may still reach the target or store, so only an ending begins before the deadline.
+            let ends_early = state.stop_awaiting_cancelled_attempt(self.job);
+            return Ok(if has_changed || ends_early {
+                CommandEffect::Changed
+            } else {
+                CommandEffect::Unchanged
             });
         }
         let matches_fence =
@@ -214,9 +218,7 @@ impl State {
             retry.cancelled_fence = None;
             retry.not_before = retry.not_before.min(now).max(retry.settled_by);
         });
-        if let Job::Rotation(id) = job {
-            self.end_without_waiting(id);
-        }
+        self.end_without_waiting(job);
         CommandEffect::Changed
     }
 

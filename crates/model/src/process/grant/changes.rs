@@ -64,12 +64,11 @@ impl State {
         let event = if grant.stage == GrantStage::Requested { GrantEvent::Lapsed } else { GrantEvent::Ended };
         let Ok(stage) = transition(grant.stage, event) else { return };
         let mut grant = Grant { stage, ..grant };
-        grant.progress.cancel_attempt();
         if event == GrantEvent::Ended {
             let end = if grant.opened.is_some() { GrantEnd::Opened } else { GrantEnd::Expired };
             grant.ended = Some((end, self.now()));
         }
-        self.write_grant(grant);
+        self.write_ending_grant(grant);
         let (action, kind) =
             if id.is_lease() { ("lease.expire", "lease") } else { ("breakglass.expire", "grant") };
         self.audit_system_change(before, action, format!("{kind}/{id}"), format!("now `{}`", stage.as_str()));
@@ -96,10 +95,17 @@ impl State {
             return refuse(Code::WrongStage, format!("{} {status}", grant.id));
         }
         self.transition_grant(&mut grant, GrantEvent::Ended)?;
-        grant.progress.cancel_attempt();
         grant.ended = Some((end, self.now()));
-        self.write_grant(grant);
+        self.write_ending_grant(grant);
         Ok(CommandEffect::Changed)
+    }
+
+    /// Cancels the attempt in flight, and lets the teardown begin as early as possible.
+    fn write_ending_grant(&mut self, mut grant: Grant) {
+        let (job, node) = (Job::Grant(grant.id), grant.progress.attempt.as_ref().map(|attempt| attempt.node));
+        grant.progress.cancel_attempt();
+        self.write_grant(grant);
+        self.end_after_cancelling(job, node);
     }
 
     pub(crate) fn transition_grant(&self, grant: &mut Grant, event: GrantEvent) -> Result<(), Refusal> {

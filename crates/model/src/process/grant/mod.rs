@@ -106,6 +106,9 @@ pub struct Grant {
     pub still_live: Option<Note>,
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub history: Option<Box<GrantHistory>>,
+    /// When to repeat `retire` and `sever`, because an earlier attempt may enable the login until then.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub retire_again_at: Option<Time>,
 }
 
 impl Row for Grant {
@@ -167,6 +170,7 @@ impl Grant {
         Self {
             still_live: None,
             history: None,
+            retire_again_at: None,
             id,
             requester: requester.to_owned(),
             target: target.clone(),

@@ -32,6 +32,26 @@ fn check_principal_length(outcome: &StepOutcome) -> Result<(), Refusal> {
     Ok(())
 }
 
+impl Grant {
+    /// Returns to `retire` instead of the proof, if an earlier attempt could still take effect when the login was ended.
+    fn repeat_early_ending(&mut self) {
+        if self.stage == GrantStage::ProveRefused
+            && let Some(at) = self.retire_again_at.take()
+        {
+            self.stage = GrantStage::Retire;
+            self.progress.retry.not_before = at;
+            self.compare_again();
+        }
+    }
+
+    /// The login may make more changes, so the target has to be compared with the baseline again.
+    fn compare_again(&mut self) {
+        if let Some(history) = &mut self.history {
+            history.compared_at = None;
+        }
+    }
+}
+
 impl State {
     pub(crate) fn finish_grant_step(&mut self, id: GrantId, outcome: &StepOutcome) -> CommandOutcome {
         let mut grant = self.known_grant(id)?.clone();
@@ -81,11 +101,9 @@ impl State {
         }
         if matches!(outcome, StepOutcome::StillLive { .. }) {
             self.add_still_live_note(&mut grant, outcome);
-            // The login may have made more changes, so the target has to be compared with the baseline again.
-            if let Some(history) = &mut grant.history {
-                history.compared_at = None;
-            }
+            grant.compare_again();
         }
+        grant.repeat_early_ending();
         if let (GrantStage::Remove, StepOutcome::Done { note }) = (stage, outcome) {
             self.add_grant_note(&mut grant, Note::Text(note.clone()));
             if let Some(history) = &mut grant.history {

@@ -1,4 +1,5 @@
-//! Ends a revoked value while an earlier attempt with an unknown outcome may still take effect. From feature level 6 on.
+//! Ends a revoked value or a temporary login while an earlier attempt with an unknown outcome may still take effect. From
+//! feature level 6 on.
 //!
 //! That attempt could bring the value back, or end its replacement. So the value is ended at once, and again after the
 //! attempt's deadline. Only then is it tested and replaced.
@@ -7,58 +8,87 @@ use super::{Rotation, RotationStage};
 use crate::{
     State,
     level::Level,
-    name::{NodeId, RotationId},
+    name::NodeId,
     note::note,
-    process::{Job, JobProcess as _},
+    process::{
+        Job,
+        attempt::{Attempt, Step},
+    },
+    time::Time,
 };
 
 impl State {
-    /// Lets the rotation's ending begin now, if it waits only for the deadline of an attempt with an unknown outcome.
-    pub(in crate::process) fn end_without_waiting(&mut self, id: RotationId) {
-        let Some(mut rotation) = self.rotation_that_may_end_early(id) else { return };
-        let retry = &mut rotation.progress.retry;
-        // A cancelled attempt that is still running is awaited, because it normally finishes within a moment.
-        if retry.cancelled_fence.is_none() && retry.not_before > self.now() {
-            rotation.retire_again_at = rotation.retire_again_at.max(Some(retry.not_before));
-            retry.not_before = self.now();
-            self.write_rotation(rotation);
+    /// Whether the job's ending waits for the outcome of this cancelled attempt, and could begin without it.
+    #[must_use]
+    pub fn is_ending_delayed_by(&self, job: Job, fence: u64) -> bool {
+        self.may_end_early(job)
+            && self.job_process(job).is_some_and(|it| it.progress().retry.cancelled_fence == Some(fence))
+    }
+
+    /// Lets the ending begin as early as possible, after it has cancelled the attempt that was in flight.
+    pub(in crate::process) fn end_after_cancelling(&mut self, job: Job, cancelled: Option<NodeId>) {
+        let node = cancelled.and_then(|id| self.nodes().get(&id));
+        if node.is_some_and(|node| node.silent_since.is_some()) {
+            self.stop_awaiting_cancelled_attempt(job);
+        }
+        self.end_without_waiting(job);
+    }
+
+    /// Lets the ending begin now, if it waits only for the deadline of an attempt with an unknown outcome.
+    pub(in crate::process) fn end_without_waiting(&mut self, job: Job) {
+        let Some(retry) = self.job_process(job).map(|it| &it.progress().retry) else { return };
+        let (now, not_before) = (self.now(), retry.not_before);
+        // A cancelled attempt that is still running is awaited, because it normally finishes within a moment. If it does
+        // not, its node abandons it.
+        if self.may_end_early(job) && retry.cancelled_fence.is_none() && not_before > now {
+            self.retire_again_at(job, not_before);
+            self.update_progress(job, |progress| progress.retry.not_before = now);
         }
     }
 
-    /// Lets the rotation's ending begin now, although its cancelled attempt has reported no outcome.
-    pub(super) fn stop_awaiting_cancelled_attempt(&mut self, id: RotationId) {
-        let Some(mut rotation) = self.rotation_that_may_end_early(id) else { return };
-        let retry = &mut rotation.progress.retry;
-        if retry.cancelled_fence.take().is_some() {
-            retry.settled_by = retry.settled_by.max(retry.not_before);
-            self.write_rotation(rotation);
-            self.end_without_waiting(id);
+    /// Lets the ending begin now, although the outcome of its cancelled attempt is unknown. Returns whether it was waiting.
+    pub(in crate::process) fn stop_awaiting_cancelled_attempt(&mut self, job: Job) -> bool {
+        let is_waiting = self.may_end_early(job)
+            && self.job_process(job).is_some_and(|it| it.progress().retry.cancelled_fence.is_some());
+        if is_waiting {
+            self.update_progress(job, |progress| {
+                let retry = &mut progress.retry;
+                retry.cancelled_fence = None;
+                retry.settled_by = retry.settled_by.max(retry.not_before);
+            });
+            self.end_without_waiting(job);
         }
+        is_waiting
     }
 
     /// Lets other nodes repeat the endings that a node had begun before it became unreachable.
     pub(crate) fn take_over_endings(&mut self, node: NodeId) {
         // The node of a cancelled attempt is not recorded, so any of them may have been running on this one.
-        let waiting: Vec<Job> = self.waiting_endings.iter().map(|(.., job)| *job).collect();
-        for job in waiting {
-            if let Job::Rotation(id) = job {
-                self.stop_awaiting_cancelled_attempt(id);
-            }
+        let open: Vec<Job> = self.open_jobs().collect();
+        for job in open {
+            self.stop_awaiting_cancelled_attempt(job);
         }
-        for (job, attempt) in self.attempts_of(node) {
-            if let Job::Rotation(id) = job
-                && let Some(mut rotation) = self.rotation_that_may_end_early(id)
-            {
-                rotation.retire_again_at = rotation.retire_again_at.max(Some(attempt.deadline));
-                self.write_rotation(rotation);
-                self.give_up_attempt(job, note!(NodeUnreachable, node));
+        for (job, Attempt { deadline, .. }) in self.attempts_of(node) {
+            if !self.may_end_early(job) {
+                continue;
             }
+            // A temporary login has no replacement that the late attempt could end.
+            if matches!(job, Job::Rotation(_)) {
+                self.retire_again_at(job, deadline);
+            }
+            self.give_up_attempt(job, note!(NodeUnreachable, node));
         }
     }
 
-    /// Returns the stage to enter: `retire` if an early ending has to be repeated before its proof, and otherwise `next`.
+    /// Returns the stage to enter: `retire` if an early ending is done and has to be repeated, and otherwise `next`.
     pub(super) fn repeat_early_ending(&self, rotation: &mut Rotation, next: RotationStage) -> RotationStage {
-        if next != RotationStage::ProveRefused {
+        // A key ring replaces its key before the proof.
+        let is_ended = if rotation.ring.is_some() {
+            rotation.completed_stages.contains(RotationStage::Retire)
+        } else {
+            next == RotationStage::ProveRefused
+        };
+        if !is_ended {
             return next;
         }
         let Some(at) = rotation.retire_again_at.take() else { return next };
@@ -70,12 +100,28 @@ impl State {
         RotationStage::Retire
     }
 
-    fn rotation_that_may_end_early(&self, id: RotationId) -> Option<Rotation> {
-        if self.level() < Level::SIXTH {
-            return None;
+    fn retire_again_at(&mut self, job: Job, at: Time) {
+        match job {
+            Job::Rotation(id) => {
+                let Some(mut rotation) = self.rotations().get(&id).cloned() else { return };
+                rotation.retire_again_at = rotation.retire_again_at.max(Some(at));
+                self.write_rotation(rotation);
+            }
+            Job::Grant(id) => {
+                let Some(mut grant) = self.grants().get(&id).cloned() else { return };
+                grant.retire_again_at = grant.retire_again_at.max(Some(at));
+                self.write_grant(grant);
+            }
         }
-        let rotation = self.rotations().get(&id)?;
-        let is_ending = rotation.ending_since().is_some() && rotation.ring.is_none();
-        is_ending.then(|| rotation.clone())
+    }
+
+    fn may_end_early(&self, job: Job) -> bool {
+        if self.level() < Level::SIXTH {
+            return false;
+        }
+        match job {
+            Job::Rotation(_) => self.is_ending(job),
+            Job::Grant(_) => matches!(self.step_of(job), Some(Step::Retire | Step::Sever)),
+        }
     }
 }

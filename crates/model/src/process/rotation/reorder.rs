@@ -8,7 +8,11 @@
 
 use super::{Rotation, RotationEvent, RotationOrder, RotationStage, TargetChange, transition};
 use crate::{
-    State, name::RotationId, note::note, process::attempt::Step, resource::credential::VersionState,
+    State,
+    name::RotationId,
+    note::note,
+    process::attempt::{Job, Step},
+    resource::credential::VersionState,
 };
 
 impl State {
@@ -16,8 +20,7 @@ impl State {
     pub(crate) fn reorder_for_revocation(&mut self, id: RotationId, order: RotationOrder, numbers: Vec<u32>) {
         let Some(mut rotation) = self.rotations().get(&id).cloned() else { return };
         let cancelled = rotation.progress.attempt.take();
-        let node = cancelled.as_ref().and_then(|attempt| self.nodes().get(&attempt.node));
-        let is_node_unreachable = node.is_some_and(|node| node.silent_since.is_some());
+        let node = cancelled.as_ref().map(|attempt| attempt.node);
         let mut completed_stages = rotation.completed_stages;
         if cancelled.as_ref().is_some_and(|attempt| attempt.step == Step::Install) {
             completed_stages = completed_stages.with(RotationStage::Uncertain);
@@ -79,10 +82,7 @@ impl State {
         rotation.drain_until = None;
         rotation.completed_stages = completed_stages;
         self.enter_rotation_stage(rotation, stage);
-        if is_node_unreachable {
-            self.stop_awaiting_cancelled_attempt(id);
-        }
-        self.end_without_waiting(id);
+        self.end_after_cancelling(Job::Rotation(id), node);
     }
 
     /// A rollback may have removed the candidate at the target, so withdraw it until it is published again.
