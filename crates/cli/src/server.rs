@@ -117,8 +117,8 @@ async fn run_until_stopped(
     let listeners = NodeListeners::bind(&config).await?;
     if config.history.backup_window().is_none_or(|window| window.0 == 0) {
         tracing::warn!(
-            "the continuous backup is off, so this node cannot notice if the cluster's disks were rolled back, \
-             and would then accept tokens that were revoked since; see `revolve help restore`"
+            "the continuous backup is off, so this node cannot notice if the cluster's disks were rolled \
+             back, and would then accept tokens that were revoked since; see `revolve help restore`"
         );
     }
     let shutdown = CancellationToken::new();

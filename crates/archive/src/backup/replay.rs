@@ -124,7 +124,8 @@ impl BackupListing {
         Ok(Self { archive, cluster, roots, timeline, files, head })
     }
 
-    /// Lists the full backups of the newest timeline, if that is later than the one of `state` and not superseded.
+    /// Lists the full backups of the newest timeline, if that is later than the one of `state` and not
+    /// superseded.
     pub async fn read_later(
         archive: Arc<Archive>,
         state: &State,

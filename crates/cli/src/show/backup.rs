@@ -11,7 +11,8 @@ use server::{backup::BackupInfo, restore::RestoreReport};
 
 use crate::output::{Output, TextView, escape_line, time_format};
 
-/// The leader reads the archive's files back only every few hours. The status points that out after this long.
+/// The leader reads the archive's files back only every few hours. The status points that out after this
+/// long.
 const RECENT_VERIFICATION: Span = Span::minutes(30);
 
 pub fn describe_backup(file: &Path, info: &BackupInfo, opened: bool) -> Backup {
@@ -62,8 +63,8 @@ pub fn describe_restore(report: &RestoreReport, data: &Path) -> RestoreSummary {
     }
 }
 
-/// Describes the changes that the restored state may be missing. The result is never empty, because the original
-/// cluster may have committed changes that none of the restore's sources contains.
+/// Describes the changes that the restored state may be missing. The result is never empty, because the
+/// original cluster may have committed changes that none of the restore's sources contains.
 fn describe_possible_losses(report: &RestoreReport) -> Vec<String> {
     let mut missing = match (report.complete_until, report.summary.last_entry_at) {
         (None, _) => vec![

@@ -223,8 +223,9 @@ impl ProposalQueue {
     }
 }
 
-/// A leader's timestamps never decrease. While they are ahead of the clock, as after the cluster has run with a
-/// fast one, they advance at half speed. Tokens then still expire and schedules run, and the clock catches up.
+/// A leader's timestamps never decrease. While they are ahead of the clock, as after the cluster has run with
+/// a fast one, they advance at half speed. Tokens then still expire and schedules run, and the clock catches
+/// up.
 struct Timestamps {
     base: Time,
     base_at: Instant,

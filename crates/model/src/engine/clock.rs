@@ -35,7 +35,8 @@ impl Apply for RecordClockLead {
 }
 
 impl State {
-    /// Converts the timestamp of a command to a time that the correct clock had reached when it was committed.
+    /// Converts the timestamp of a command to a time that the correct clock had reached when it was
+    /// committed.
     #[must_use]
     pub fn clock_time(&self, timestamp: Time) -> Time {
         match self.counters.clock_lead {

@@ -1,9 +1,9 @@
 //! Handles a state whose time is ahead of the clock, as after the cluster has run with a fast one.
 //!
 //! That time advances only with commands, and at half speed, so the leader proposes one every second. Leases,
-//! grants and tokens with a fixed lifetime must not last twice as long. Each node therefore measures what remains
-//! of them on its monotonic clock, and the leader ends those whose time has run out. A changed expiry cancels the
-//! timer.
+//! grants and tokens with a fixed lifetime must not last twice as long. Each node therefore measures what
+//! remains of them on its monotonic clock, and the leader ends those whose time has run out. A changed expiry
+//! cancels the timer.
 
 use std::{
     collections::BTreeMap,

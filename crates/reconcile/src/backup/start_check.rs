@@ -2,10 +2,12 @@
 //!
 //! - The node's fence stays closed until the archive has responded. If the archive is ahead of this node, the fence stays
 //!   closed until a quorum has shown that the cluster has everything that the archive has.
-//! - An archive that is unavailable must not take a running cluster down. If the cluster has served within the last
-//!   minutes, the node therefore starts, and the leader checks later. An idle leader commits ticks to show that it serves.
-//! - Disks that were rolled back, and those of a replaced cluster, look like a cluster that has been down for longer. Such a
-//!   node waits for the archive. No node commits anything while it waits, because that would look like a running cluster.
+//! - An archive that is unavailable must not take a running cluster down. If the cluster has served within
+//!   the last minutes, the node therefore starts, and the leader checks later. An idle leader commits ticks
+//!   to show that it serves.
+//! - Disks that were rolled back, and those of a replaced cluster, look like a cluster that has been down for
+//!   longer. Such a node waits for the archive. No node commits anything while it waits, because that would
+//!   look like a running cluster.
 //! - A node that this check has stopped before does not start without the archive. The stop file records the reason.
 
 use std::{fs, io, path::PathBuf, sync::Arc, time::Duration};
@@ -50,8 +52,8 @@ impl NodeArchive {
                 if self.fence.stop_reason().is_none() {
                     tracing::warn!(
                         %error,
-                        "failed to compare the state with the archive; starting anyway, although a rollback of \
-                         the disks or a takeover would go unnoticed until the archive can be read"
+                        "failed to compare the state with the archive; starting anyway, although a rollback \
+                         of the disks or a takeover would go unnoticed until the archive can be read"
                     );
                 }
                 Ok(())
@@ -104,10 +106,10 @@ impl NodeArchive {
             if !is_waiting {
                 tracing::error!(
                     %error,
-                    "this node serves nothing until it can read the archive or reach a running cluster, because \
-                     its data is from {} and may lack later revocations; if you are sure that the disks were not \
-                     rolled back and that no restore has replaced this cluster, start the nodes without \
-                     `history.backup_days` until the archive works",
+                    "this node serves nothing until it can read the archive or reach a running cluster, \
+                     because its data is from {} and may lack later revocations; if you are sure that the \
+                     disks were not rolled back and that no restore has replaced this cluster, start the \
+                     nodes without `history.backup_days` until the archive works",
                     state.now()
                 );
             }
@@ -190,8 +192,8 @@ impl NodeArchive {
     }
 }
 
-/// Replays the end of the log, because a node that starts after a crash has not applied it yet. Also returns the
-/// last ledger entry that the node had applied.
+/// Replays the end of the log, because a node that starts after a crash has not applied it yet. Also returns
+/// the last ledger entry that the node had applied.
 fn replay_own_log(cluster: &Cluster) -> io::Result<(Replay, u64)> {
     let node = cluster.read_as_survivor()?;
     let (stored, info) = (node.state.ledger_head().sequence, BackupInfo::of(&node.state, node.applied, 0));

@@ -365,9 +365,10 @@ fn replay_ledger(
     })
 }
 
-/// The time of a restore identifies its timeline. If the sources are ahead of the clock, each restore from them
-/// starts at their last timestamp, so this one must pass the timelines that earlier ones have begun there. A
-/// timeline that began much later is ignored, because passing it would put the cluster's time further ahead.
+/// The time of a restore identifies its timeline. If the sources are ahead of the clock, each restore from
+/// them starts at their last timestamp, so this one must pass the timelines that earlier ones have begun
+/// there. A timeline that began much later is ignored, because passing it would put the cluster's time
+/// further ahead.
 fn restore_time(
     plan: &RestorePlan<'_>,
     state: &State,
