@@ -24,10 +24,8 @@ use crate::{ReconcileContext, runtime};
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// How long a step with [`ArchiveWait::Briefly`] waits for the archive before it goes on.
 const BRIEF_ARCHIVE_WAIT: Duration = Duration::from_secs(1);
-/// How often a running step checks whether an ending waits for it.
-const CANCELLATION_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long such a step may go on. If it finishes, the ending need not be repeated and its replacement need not wait.
-const CANCELLATION_GRACE: Duration = Duration::from_secs(4);
+/// How long an ending waits for a step that it has cancelled. If that step finishes, the ending need not be repeated.
+const CANCELLATION_GRACE: Duration = Duration::from_secs(5);
 
 /// Performs a step, and those of its job that are ready right after it. Each timeout starts before the step's intent is
 /// proposed, so it expires before the model's timeout, which starts at the commit.
@@ -53,7 +51,7 @@ pub(super) async fn run_attempts(guard: &StepGuard, first: &WorkItem) {
             biased;
             outcome = execute_step(context, job, fence, proposed_at) => outcome,
             true = is_watch_cancelled(context, job, fence) => return,
-            outcome = abandon_for_ending(context, job, fence) => outcome,
+            Some(outcome) = abandon_for_ending(context, job, fence) => outcome,
         };
         let begin_next_on = guard.may_continue(&context.consensus.local(), job).then_some(context.node);
         proposed_at = context.runtime.uptime();
@@ -76,15 +74,13 @@ async fn is_watch_cancelled(context: &ReconcileContext, job: Job, fence: u64) ->
 }
 
 /// Returns an unknown outcome once the attempt is cancelled and has delayed the end of a login for too long.
-async fn abandon_for_ending(context: &ReconcileContext, job: Job, fence: u64) -> StepOutcome {
-    loop {
-        context.runtime.sleep(CANCELLATION_POLL_INTERVAL).await;
-        let delays_ending = context.consensus.local().is_ending_delayed_by(job, fence);
-        if delays_ending {
-            context.runtime.sleep(CANCELLATION_GRACE).await;
-            return StepOutcome::Unknown { message: "it was cancelled, and did not finish in time".into() };
-        }
+async fn abandon_for_ending(context: &ReconcileContext, job: Job, fence: u64) -> Option<StepOutcome> {
+    let mut changes = context.consensus.watch();
+    while !context.consensus.local().is_ending_delayed_by(job, fence) {
+        changes.changed().await.ok()?;
     }
+    context.runtime.sleep(CANCELLATION_GRACE).await;
+    Some(StepOutcome::Unknown { message: "it was cancelled, and did not finish in time".into() })
 }
 
 /// Performs the internal steps that would follow `first` on a copy of the state. Returns one command for all steps.
