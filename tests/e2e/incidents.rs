@@ -89,8 +89,8 @@ impl Application {
         self.database.run_as(user, password, &format!("{limit}; {statements}")).await
     }
 
-    /// Calls `action` during a transaction that has read `orders`, and that lasts longer than the application waits for a lock.
-    async fn report_during(&self, action: impl FnOnce()) {
+    /// Runs `action` during a transaction that has read `orders`.
+    async fn report_during(&self, action: impl Future<Output = ()>) {
         const READ: &str = "START TRANSACTION; SELECT count(*) FROM orders";
         let login = fs::read_to_string(&self.login_file).unwrap();
         let (user, password) = login.trim().split_once(' ').unwrap();
@@ -98,14 +98,14 @@ impl Application {
             Database::Postgres(server) => {
                 let client = server.client(user, password, "shop").await.unwrap();
                 client.batch_execute(READ).await.unwrap();
-                action();
-                client.batch_execute("SELECT pg_sleep(10); COMMIT").await.unwrap();
+                action.await;
+                client.batch_execute("COMMIT").await.unwrap();
             }
             Database::MySql(server) => {
                 let mut client = server.open(user, password).await.unwrap();
                 client.query(&format!("USE shop; {READ}")).await.unwrap();
-                action();
-                client.query("SELECT SLEEP(10); COMMIT").await.unwrap();
+                action.await;
+                client.query("COMMIT").await.unwrap();
             }
         }
     }
@@ -184,7 +184,14 @@ async fn try_incident(adopter: &Adopter, target: &str, application: &Application
 
     let end = || drop(node.run(&format!("revolve breakglass end {id} --reason done --yes")));
     if incident.ends_during_report {
-        application.report_during(end).await;
+        let end_until_blocked = async {
+            end();
+            node.run_until_success(&format!(
+                "revolve breakglass get {id} -o json | jq -e '{REMOVAL_HAS_FAILED}'"
+            ))
+            .await;
+        };
+        application.report_during(end_until_blocked).await;
     } else {
         end();
     }

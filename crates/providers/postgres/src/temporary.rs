@@ -136,34 +136,79 @@ impl PostgresProvider {
         if !exists {
             return Ok(format!("there is no role `{name}`"));
         }
-        let manual_cleanup_advice = || {
-            let in_databases = if databases.is_empty() {
-                String::new()
-            } else {
-                format!(
-                    "`REASSIGN OWNED BY {name} TO {}; DROP OWNED BY {name}` in the database `{}`, and then ",
-                    escape_identifier(new_owner),
-                    databases.join("` and `")
-                )
-            };
-            format!("as a superuser, run {in_databases}`DROP ROLE {name}`")
-        };
         // A prepared transaction may already be committed in other systems, so only a person can decide how it ends.
         if let Some((id, database)) = prepared.first() {
             return Err(Fault::permanent(format!(
                 "its prepared transaction keeps its locks: in the database `{database}`, run `ROLLBACK PREPARED {}` or commit it, \
-                 and likewise any other in `pg_prepared_xacts`. Afterwards, {}",
+                 and likewise any other in `pg_prepared_xacts`. If that commits a policy for the user, add the role to that \
+                 policy. Afterwards, {}",
                 escape_literal(id),
-                manual_cleanup_advice()
+                self.manual_cleanup_advice(primary, name, new_owner, &databases).await
             )));
         }
-        self.drop_with_objects(primary, name, new_owner, &databases).await.map_err(|fault| {
-            if fault.class == FailureClass::Unreachable {
-                fault
-            } else {
-                fault.with_advice(&manual_cleanup_advice())
+        match self.drop_with_objects(primary, name, new_owner, &databases).await {
+            Err(fault) if fault.class != FailureClass::Unreachable => {
+                Err(fault
+                    .with_advice(&self.manual_cleanup_advice(primary, name, new_owner, &databases).await))
             }
-        })
+            result => result,
+        }
+    }
+
+    /// Says how a person can remove the role. The policies come first, because `DROP OWNED` would drop them.
+    async fn manual_cleanup_advice(
+        &self,
+        primary: &PrimaryServer,
+        name: &str,
+        new_owner: &str,
+        databases: &[String],
+    ) -> String {
+        if databases.is_empty() {
+            return format!("as a superuser, run `DROP ROLE {name}`");
+        }
+        let heir = if new_owner.is_empty() { "ROLE_NAME".to_owned() } else { escape_identifier(new_owner) };
+        let policies = match self.describe_pending_policies(primary, name, new_owner, databases).await {
+            Ok(steps) => steps.concat(),
+            Err(fault) => {
+                tracing::debug!(user = name, %fault, "failed to list the policies of a temporary user");
+                format!(
+                    "`ALTER POLICY` to add {heir} to each policy in `pg_policies` that names it and must stay, and then "
+                )
+            }
+        };
+        format!(
+            "as a superuser, run {policies}`REASSIGN OWNED BY {name} TO {heir}; DROP OWNED BY {name}` in the database `{}`, \
+             and then `DROP ROLE {name}`",
+            databases.join("` and `")
+        )
+    }
+
+    /// Describes the statements that remain to hand over the role's policies, for each database that has any.
+    async fn describe_pending_policies(
+        &self,
+        primary: &PrimaryServer,
+        name: &str,
+        new_owner: &str,
+        databases: &[String],
+    ) -> Result<Vec<String>, Fault> {
+        let mut steps = Vec::new();
+        if RoleLabel::read(&primary.session, name).await?.is_some_and(|label| label.has_own_permissions) {
+            return Ok(steps);
+        }
+        let has_new_owner = role_exists(&primary.session, new_owner).await?;
+        for database in databases {
+            let session = primary.connector.open_admin_session(&self.admin, Some(database)).await?;
+            let policies = list_policies(&session, name, new_owner).await?;
+            if !has_new_owner && !policies.is_empty() {
+                return Err(Fault::rejected(format!("there is no role `{new_owner}`")));
+            }
+            let pending = policies.into_iter().filter(|policy| !policy.is_handed_over);
+            let statements: String = pending.filter_map(|policy| policy.handover).collect();
+            if !statements.is_empty() {
+                steps.push(format!("`{}` in the database `{database}`, and then ", statements.trim_end()));
+            }
+        }
+        Ok(steps)
     }
 
     /// Retires a temporary role after a first attempt has failed with `fault`. The role can block its retirement for
@@ -218,11 +263,10 @@ impl PostgresProvider {
             let with_database = |fault: Fault| fault.with_context(&format!("database `{database}`"));
             let session = primary.connector.open_admin_session(&self.admin, Some(database)).await?;
             let objects = list_owned_objects(&session, name).await.map_err(with_database)?;
-            if !has_own_permissions && !has_new_owner && !objects.is_empty() {
-                let objects = summarize_list(objects);
-                return Err(with_database(Fault::rejected(format!(
-                    "there is no role `{new_owner}` to own {objects}: create it"
-                ))));
+            if !has_own_permissions && !has_new_owner {
+                let checked =
+                    check_nothing_to_hand_over(&session, name, new_owner, objects.clone(), label.is_some());
+                checked.await.map_err(with_database)?;
             }
             all_objects.extend(objects);
             if has_new_owner {
@@ -270,36 +314,78 @@ fn describe_removal(name: &str, new_owner: Option<&str>, objects: Vec<String>) -
     }
 }
 
+/// A row security policy that names a temporary user.
+struct UserPolicy {
+    description: String,
+    /// The statement that extends it to the new owner. `None` if that role does not control the table.
+    handover: Option<String>,
+    is_handed_over: bool,
+    has_no_other_role: bool,
+}
+
+async fn list_policies(client: &AdminSession, name: &str, new_owner: &str) -> Result<Vec<UserPolicy>, Fault> {
+    const POLICIES: &str = "SELECT pg_describe_object(policy.tableoid, policy.oid, 0), \
+            CASE WHEN relowner = own.oid OR pg_has_role(own.oid, heir.oid, 'MEMBER') AND pg_has_role(heir.oid, relowner, 'USAGE') \
+                THEN format('ALTER POLICY %I ON %s TO %s; ', polname, polrelid::regclass, \
+                    (SELECT string_agg(DISTINCT it::regrole::text, ', ') FROM unnest(polroles || heir.oid) AS it)) END, \
+            coalesce(heir.oid = ANY(polroles), false), polroles <@ ARRAY[own.oid] \
+        FROM pg_policy AS policy JOIN pg_class ON pg_class.oid = polrelid, \
+            pg_roles AS own LEFT JOIN pg_roles AS heir ON heir.rolname = $2 \
+        WHERE own.rolname = $1 AND own.oid = ANY(polroles) ORDER BY 1";
+    let rows = query(client, POLICIES, &[&name, &new_owner]).await?;
+    let policies = rows.iter().map(|row| UserPolicy {
+        description: row.get(0),
+        handover: row.get(1),
+        is_handed_over: row.get(2),
+        has_no_other_role: row.get(3),
+    });
+    Ok(policies.collect())
+}
+
 /// Extends the policies that name the user to `new_owner`, because `REASSIGN OWNED` skips them, and says what becomes of
-/// each. A policy on a table that the role does not control was lent to the user alone, and ends with it.
+/// each. A policy on a table that the role does not control is not extended, because that would give the role new access.
 async fn hand_over_policies(
     client: &AdminSession,
     name: &str,
     new_owner: &str,
     is_member: bool,
 ) -> Result<Vec<String>, Fault> {
-    const POLICIES: &str = "SELECT pg_describe_object(policy.tableoid, policy.oid, 0), \
-            CASE WHEN relowner = own.oid OR pg_has_role(own.oid, heir.oid, 'MEMBER') AND pg_has_role(heir.oid, relowner, 'USAGE') \
-                THEN format('ALTER POLICY %I ON %s TO %s; ', polname, polrelid::regclass, \
-                    (SELECT string_agg(DISTINCT it::regrole::text, ', ') FROM unnest(polroles || heir.oid) AS it)) END, \
-            polroles <@ ARRAY[own.oid] \
-        FROM pg_policy AS policy JOIN pg_class ON pg_class.oid = polrelid, pg_roles AS own, pg_roles AS heir \
-        WHERE own.rolname = $1 AND heir.rolname = $2 AND own.oid = ANY(polroles) ORDER BY 1";
     let mut remarks = Vec::new();
-    for row in query(client, POLICIES, &[&name, &new_owner]).await? {
-        let (policy, statement, is_only_role): (String, Option<String>, bool) =
-            (row.get(0), row.get(1), row.get(2));
-        if let Some(statement) = statement {
+    for policy in list_policies(client, name, new_owner).await? {
+        let description = &policy.description;
+        if let Some(statement) = &policy.handover {
             // One transaction each, so that no table stays locked during the wait for another.
-            let statements = as_member_of(&quote_role(new_owner)?, &statement, is_member);
+            let statements = as_member_of(&quote_role(new_owner)?, statement, is_member);
             let result = grants::execute_with_retry(client, &statements).await;
-            result.map_err(|error| classify_change_error(&error).with_context(&policy))?;
-            remarks.push(format!("{policy} now applies to `{new_owner}`"));
-        } else if is_only_role {
-            remarks.push(format!("{policy} was dropped"));
+            result.map_err(|error| classify_change_error(&error).with_context(description))?;
+            remarks.push(format!("{description} now applies to `{new_owner}`"));
+        } else if policy.has_no_other_role {
+            remarks.push(format!("{description} was dropped"));
         }
     }
     Ok(remarks)
+}
+
+/// Fails if a member of a role that is gone or unknown has objects or policies, which would be dropped with it.
+async fn check_nothing_to_hand_over(
+    client: &AdminSession,
+    name: &str,
+    new_owner: &str,
+    mut objects: Vec<String>,
+    is_known_member: bool,
+) -> Result<(), Fault> {
+    if is_known_member {
+        objects.extend(list_policies(client, name, new_owner).await?.into_iter().map(|it| it.description));
+    }
+    if objects.is_empty() {
+        return Ok(());
+    }
+    let objects = summarize_list(objects);
+    Err(Fault::rejected(if new_owner.is_empty() {
+        format!("it is not known which role should own {objects}")
+    } else {
+        format!("there is no role `{new_owner}` to own {objects}: create it")
+    }))
 }
 
 /// Describes the user mappings that end with the user. They are not handed over, because every member of the role could

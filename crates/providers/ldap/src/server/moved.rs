@@ -1,7 +1,7 @@
 //! Entries that were moved or renamed. Such an entry keeps its password, so a refusal under its former DN proves nothing.
 //!
-//! A temporary entry has a unique name and password, so Revolve follows it. For any other entry, one with the same name
-//! may be unrelated, and one with another name cannot be told from a deleted one, so its absence is only reported.
+//! A temporary entry has a unique name and password, so Revolve follows it. Any other entry that is missing is only
+//! reported: an entry with the same name elsewhere may be unrelated, and a rename is indistinguishable from a deletion.
 
 use ldap3::{Scope, ldap_escape};
 use provider_sdk::{Fault, Login, Probe, TEMPORARY_PREFIX, network::Endpoint};
