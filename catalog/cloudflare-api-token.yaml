@@ -1,7 +1,7 @@
 name: cloudflare-api-token
 kind: target
 about: API tokens of a Cloudflare account or user
-account: The token's name. Revolve manages every token that has exactly this name.
+account: The token's name. Revolve manages every token that has exactly this name, and names its own `NAME (revolve)`.
 rights:
   - The permission Account API Tokens Write or, for a user's tokens, API Tokens Write.
 notes:
@@ -39,7 +39,7 @@ issue:
     - *owner
     - url: "{{ params.url }}/{{ owner | path }}/tokens"
       json:
-        name: "{{ account }}"
+        name: "{{ account }} (revolve)"
         policies: "{{ rights.policies }}"
         condition: "{{ rights.condition or none }}"
         expires_on: "{{ expires | rfc3339 }}"
@@ -55,7 +55,8 @@ list:
       # Some lists repeat their last page for ever.
       paging: {items: "body.result or []", more: "body.result and page < body.result_info.total_pages | default(page + 1)"}
   items: items
-  where: item.name == account
+  where: item.name in [account, account ~ ' (revolve)']
+  marked: item.name != account
   id: item.id
   expires: item.expires_on
   lastUsed: item.last_used_on
@@ -88,7 +89,7 @@ identify:
       auth: {bearer: "{{ password }}"}
       set: {verified: body.result.id}
     - url: "{{ params.url }}/{{ owner | path }}/tokens/{{ id or verified }}"
-    - when: not id and body.result.name != account
+    - when: not id and body.result.name not in [account, account ~ ' (revolve)']
       fail: the value is the token `{{ body.result.name }}`; put that name in `usernames`
   id: body.result.id
   expires: body.result.expires_on

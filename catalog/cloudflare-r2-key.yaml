@@ -1,7 +1,7 @@
 name: cloudflare-r2-key
 kind: target
 about: S3 access keys of Cloudflare R2
-account: The name of the API token that the key is derived from. Revolve manages every token that has exactly this name.
+account: The name of the API token that the key is derived from. Revolve manages every token that has exactly this name, and names its own `NAME (revolve)`.
 rights:
   - The permission Account API Tokens Write or, for a user's tokens, API Tokens Write.
 notes:
@@ -50,7 +50,8 @@ list:
       # Some lists repeat their last page for ever.
       paging: {items: "body.result or []", more: "body.result and page < body.result_info.total_pages | default(page + 1)"}
   items: items
-  where: item.name == account
+  where: item.name in [account, account ~ ' (revolve)']
+  marked: item.name != account
   id: item.id
   expires: item.expires_on
 
@@ -59,7 +60,7 @@ issue:
     - *owner
     - url: "{{ params.url }}/{{ owner | path }}/tokens"
       json:
-        name: "{{ account }}"
+        name: "{{ account }} (revolve)"
         policies: "{{ rights.policies }}"
         condition: "{{ rights.condition or none }}"
         expires_on: "{{ expires | rfc3339 }}"

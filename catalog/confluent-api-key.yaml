@@ -62,6 +62,7 @@ list:
     - *search
   items: items
   where: item.spec.display_name == account and (item.spec.resource.id or 'cloud') | lower == (params.cluster_id or 'cloud')
+  marked: item.spec.description == 'Managed by Revolve' if 'description' in item.spec else none
   id: item.id
 
 ownKey:

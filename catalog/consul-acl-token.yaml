@@ -68,6 +68,8 @@ list:
     (item.Description == params.description ~ ' (by ' ~ params.account_type ~ ')'
     or (item.Description == params.description and not (item.Roles and item.Policies)))
     and (item['Roles' if params.account_type == 'role' else 'Policies'] | last).ID == link
+  marked: item.Description is startingwith(params.description)
+  active: item.AccessorID
   id: item.AccessorID
 
 describe:

@@ -51,6 +51,7 @@ list:
         original: items | selectattr('attributes.name', 'eq', account) | list
         managed: original + items | selectattr('attributes.name', 'startingwith', account ~ ' (revolve ') | list
   items: managed
+  marked: item.attributes.name != account
   id: item.id
   lastUsed: item.attributes.date_last_used
 

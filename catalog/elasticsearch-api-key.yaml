@@ -63,6 +63,7 @@ issue:
       query: {refresh: "true"}
       json:
         name: "{{ account }}"
+        metadata: {rotated_by: revolve}
         role_descriptors: "{{ rights.role_descriptors }}"
         expiration: "{{ lifetime ~ 's' if lifetime else none }}"
   id: body.id
@@ -73,6 +74,7 @@ list:
   requests: [*search]
   items: managed
   where: not item.expiration or item.expiration > now * 1000
+  marked: item.metadata.rotated_by == 'revolve'
   id: item.id
   expires: item.expiration
 

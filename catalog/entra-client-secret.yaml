@@ -72,6 +72,7 @@ list:
       set: {usage: items}
   items: application.body.passwordCredentials
   where: item.displayName == params.secret_name
+  marked: item.displayName == params.secret_name
   id: item.keyId
   expires: item.endDateTime
   lastUsed: ((usage or []) | selectattr('keyId', 'eq', item.keyId) | first).signInActivity.lastSignInDateTime

@@ -46,6 +46,8 @@ list:
         - {when: status == 307, class: rejected, message: "Gitea redirects the request: check the URL, and whether `{{ account }}` was renamed"}
   items: items
   where: item.name is startingwith(params.name_prefix or '')
+  marked: item.name == (params.name_prefix or '') ~ idempotency_key
+  active: item.id
   id: item.id
   # An unused token reports the time of its creation.
   lastUsed: item.last_used_at if item.last_used_at != item.created_at

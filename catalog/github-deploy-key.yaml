@@ -1,7 +1,7 @@
 name: github-deploy-key
 kind: target
 about: SSH deploy keys of a GitHub repository
-account: The key's title, which cannot end with `/` or `/NUMBER`. Revolve manages every deploy key that has exactly this title.
+account: The key's title, which cannot end with `/` or `/NUMBER`. Revolve manages every deploy key that has exactly this title, and calls its own `TITLE (revolve)`.
 accountPattern: "[^/]+|.*/[^/]*[^/0-9][^/]*"
 rights:
   - A GitHub App or a fine-grained token with write access to Administration of the repository. A token's user must be an admin of the repository.
@@ -64,7 +64,7 @@ check:
       query: {per_page: 100, page: "{{ page }}"}
       paging: {items: body, more: links.next}
       errors: [*not_found]
-      set: {managed: "items | selectattr('title', 'eq', account) | list"}
+      set: {managed: "items | selectattr('title', 'in', [account, account ~ ' (revolve)']) | list"}
     - when: items | selectattr('enabled', 'false') | list
       fail: a policy disables the repository's deploy keys; enable them in the settings of the organization or enterprise
     - when: access.token
@@ -75,12 +75,13 @@ check:
 issue:
   requests:
     - url: *keys
-      json: {title: "{{ account }}", key: "{{ public_key }}", read_only: "{{ rights.read_only is not false }}"}
+      json: {title: "{{ account }} (revolve)", key: "{{ public_key }}", read_only: "{{ rights.read_only is not false }}"}
   id: body.id
 
 list:
   requests: [*search]
   items: managed
+  marked: item.title != account
   id: item.id
   lastUsed: item.last_used
 

@@ -40,6 +40,7 @@ issue:
     - url: &tokens "{{ params.url }}/api/v4/{{ params.owner_type }}s/{{ params.owner }}/access_tokens"
       json:
         name: "{{ account }}"
+        description: Rotated by Revolve
         scopes: "{{ rights.scopes }}"
         access_level: "{{ dict(guest=10, planner=15, reporter=20, developer=30, maintainer=40, owner=50)[rights.role or 'reporter'] or rights.role }}"
         # A token expires when this day begins, so the time is rounded up.
@@ -56,6 +57,9 @@ list:
       paging: {items: body, more: "headers['x-next-page']"}
   items: items
   where: item.name == account and item.active
+  # Older releases of GitLab store no description.
+  marked: item.description == 'Rotated by Revolve' if 'description' in item else none
+  active: item.active
   id: item.id
   expires: item.expires_at
   lastUsed: item.last_used_at

@@ -66,6 +66,7 @@ list:
       paging: {items: "body['keys'] | default([])", cursor: body.nextPageToken}
   items: items
   where: item.annotations['revolve-account'] == account
+  marked: item.annotations['revolve-account'] == account
   id: item.name | split('/') | last
 
 # `keys:lookupKey` would put the key into a URL.

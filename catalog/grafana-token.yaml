@@ -49,6 +49,7 @@ list:
     - url: *tokens
   items: body
   where: not item.isRevoked and (item.name == account or item.name is startingwith(account ~ ' (revolve '))
+  marked: item.name != account
   id: item.id
   expires: item.expiration
   lastUsed: item.lastUsedAt

@@ -68,6 +68,7 @@ list:
     - url: *secrets
       query: {labelSelector: "revolve-token-of={{ (account | sha256)[:32] }}"}
   items: body['items']
+  marked: item.metadata.name is startingwith('revolve-token-')
   id: item.metadata.name
 
 ownExpiry:

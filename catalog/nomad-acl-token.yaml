@@ -83,6 +83,8 @@ list:
       paging: {items: body, cursor: "headers['x-nomad-nexttoken']"}
   items: items
   where: item.Name == account ~ ' (rotated by Revolve)'
+  marked: item.Name == account ~ ' (rotated by Revolve)'
+  active: item.AccessorID
   id: item.AccessorID
   expires: item.ExpirationTime
 

@@ -1,7 +1,7 @@
 name: openai-api-key
 kind: target
 about: API keys of service accounts in an OpenAI project
-account: The name of the service account. Revolve manages every service account of the project that has exactly this name.
+account: The name of the service account. Revolve manages every service account of the project that has exactly this name, and names its own `NAME (revolve)`.
 rights:
   - An admin key that can read and write the project's service accounts, and read its API keys.
 notes:
@@ -40,7 +40,7 @@ check:
 issue:
   requests:
     - url: "{{ params.url }}/organization/projects/{{ params.project_id }}/service_accounts"
-      json: {name: "{{ account }}"}
+      json: {name: "{{ account }} (revolve)"}
   id: body.id
   secrets: {password: body.api_key.value}
 
@@ -51,12 +51,15 @@ list:
       query: &page {limit: 100, after: "{{ cursor }}"}
       paging: &paging {items: body.data, cursor: body.last_id if body.has_more}
       set:
-        api_keys: items | selectattr('owner.type', 'eq', 'service_account') | selectattr('owner.service_account.name', 'eq', account) | list
+        api_keys: >-
+          items | selectattr('owner.type', 'eq', 'service_account')
+          | selectattr('owner.service_account.name', 'in', [account, account ~ ' (revolve)']) | list
     - url: "{{ params.url }}/organization/projects/{{ params.project_id }}/service_accounts"
       query: *page
       paging: *paging
   items: items
-  where: item.name == account
+  where: item.name in [account, account ~ ' (revolve)']
+  marked: item.name != account
   id: item.id
   lastUsed: api_keys | selectattr('owner.service_account.id', 'eq', item.id) | map(attribute='last_used_at') | select | max
 

@@ -1,7 +1,7 @@
 name: sendgrid-api-key
 kind: target
 about: API keys of a SendGrid account
-account: The key's name. Revolve manages every key that has exactly this name.
+account: The key's name. Revolve manages every key that has exactly this name, and names its own `NAME (revolve)`.
 rights:
   - The scopes `api_keys.create`, `api_keys.read` and `api_keys.delete`, and every scope that new keys get.
 notes:
@@ -33,7 +33,7 @@ check:
 issue:
   requests:
     - url: "{{ params.url }}/v3/api_keys"
-      json: {name: "{{ account }}", scopes: "{{ rights.scopes or ['mail.send'] }}"}
+      json: {name: "{{ account }} (revolve)", scopes: "{{ rights.scopes or ['mail.send'] }}"}
   id: body.api_key_id
   secrets: {password: body.api_key}
 
@@ -41,8 +41,9 @@ list:
   requests:
     - &search
       url: "{{ params.url }}/v3/api_keys"
-      set: {managed: "body.result | selectattr('name', 'eq', account) | map(attribute='api_key_id') | list"}
+      set: {managed: "body.result | selectattr('name', 'in', [account, account ~ ' (revolve)']) | map(attribute='api_key_id') | list"}
   items: managed
+  marked: item not in (body.result | selectattr('name', 'eq', account) | map(attribute='api_key_id') | list)
   id: item
 
 # A key has the form `SG.ID.SECRET`.

@@ -1,7 +1,7 @@
 name: twilio-api-key
 kind: target
 about: Standard and restricted API keys of a Twilio account
-account: The key's friendly name. Revolve manages every key that has exactly this name.
+account: The key's friendly name. Revolve manages every key that has exactly this name, and names its own `NAME (revolve)`.
 accountPattern: ".{1,64}"
 rights:
   - A Main API key, or the account's auth token.
@@ -36,7 +36,8 @@ issue:
     - url: "{{ params.iam_url }}/v1/Keys"
       form:
         AccountSid: "{{ params.account_sid }}"
-        FriendlyName: "{{ account }}"
+        # A name has at most 64 characters.
+        FriendlyName: "{{ account ~ ' (revolve)' if account | length <= 54 else account }}"
         KeyType: "{{ 'restricted' if policy else none }}"
         Policy: "{{ policy }}"
   id: body.sid
@@ -48,7 +49,8 @@ list:
       query: {AccountSid: "{{ params.account_sid }}", PageSize: 100}
       paging: {items: "body['keys']", next: body.meta.next_page_url}
   items: items
-  where: item.friendly_name == account
+  where: item.friendly_name in [account, account ~ ' (revolve)']
+  marked: item.friendly_name != account
   id: item.sid
 
 describe:

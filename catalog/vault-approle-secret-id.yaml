@@ -122,6 +122,8 @@ list:
       paging: {items: "[body.data] if status == 200 else []", more: page < accessors | length}
   items: items if accessors else []
   where: item.metadata.rotated_by == params.label
+  marked: item.metadata.rotated_by == params.label
+  active: item.secret_id_accessor
   id: item.secret_id_accessor
   expires: item.expiration_time
 

@@ -304,6 +304,7 @@ impl<'a> SweptCredential<'a> {
             proof: ProofContext {
                 keeps_evidence: true,
                 may_have_lost_key: true,
+                is_test_account: true,
                 now: now(),
                 versions: retiring.iter().map(|it| (it.number, evidence.clone())).collect(),
                 recorded_rights: self.rights.clone(),

@@ -122,7 +122,8 @@ class Mock(KeyPairService, NamedKeyService):
             error = {"resource": "PublicKey", "field": "key", "code": "custom", "message": "key is already in use"}
             raise ServiceError(422, {"message": "Validation Failed", "errors": [error]})
         rights = {"read_only": body["read_only"]}
-        key = KeyPair(body["title"], next(self.ids), name=body["title"], rights=rights, public=public)
+        owner = body["title"].removesuffix(" (revolve)")
+        key = KeyPair(owner, next(self.ids), name=body["title"], rights=rights, public=public)
         return Response(201, self.describe(self.add_key(key)))
 
     @route("GET", KEYS + "/{id}")

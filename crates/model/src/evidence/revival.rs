@@ -142,6 +142,11 @@ impl State {
         }
     }
 
+    /// Whether the finding that the version's login was enabled again is still open.
+    pub(crate) fn has_revival_finding(&self, version: &Version) -> bool {
+        self.recorded_finding(Kind::EndOutstanding, &revival_object(&EndedLogin::from(version))).is_some()
+    }
+
     /// Whether reporting that this login is enabled would change anything.
     #[must_use]
     pub fn is_revival_news(&self, login: &EndedLogin) -> bool {

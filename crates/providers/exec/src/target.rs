@@ -1,7 +1,7 @@
 //! The `exec` target, for systems without a built-in kind. It runs one user program per verb from the node's
 //! `exec_folder` (see `program.rs`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
 use provider_sdk::{
@@ -168,6 +168,8 @@ struct IssueOutput {
 #[derive(Deserialize)]
 struct ListOutput {
     principals: Vec<String>,
+    /// The `key` with which `issue` has created each value, as far as the target stores it.
+    keys: Option<BTreeMap<String, String>>,
 }
 
 #[derive(Deserialize)]
@@ -321,6 +323,18 @@ impl KeyIssuer for ExecProvider {
         let listed: ListOutput =
             self.programs.require("list")?.call(json!({ "account": account }), &[]).await?;
         Ok(listed.principals.into_iter().map(KeyInfo::from).collect())
+    }
+
+    async fn find_marked_keys(
+        &self,
+        account: &str,
+        idempotency_key: &str,
+    ) -> Result<Option<BTreeSet<String>>, Fault> {
+        let listed: ListOutput =
+            self.programs.require("list")?.call(json!({ "account": account }), &[]).await?;
+        Ok(listed.keys.map(|keys| {
+            keys.into_iter().filter(|(_, key)| key == idempotency_key).map(|(id, _)| id).collect()
+        }))
     }
 }
 

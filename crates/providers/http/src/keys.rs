@@ -1,5 +1,7 @@
 //! Issues and lists the values of a web API.
 
+use std::collections::BTreeSet;
+
 use async_trait::async_trait;
 use provider_sdk::{Fault, IssueRequest, IssuedKey, KeyInfo, KeyIssuer, Login, Password, parse_timestamp};
 use serde_json::Value;
@@ -31,6 +33,25 @@ impl KeyIssuer for HttpProvider {
     }
 
     async fn list_keys(&self, account: &str) -> Result<Vec<KeyInfo>, Fault> {
+        self.list_pages(account, None).await
+    }
+
+    /// If no item shows `{key}`, either the request has created nothing, or the list does not show names.
+    async fn find_marked_keys(
+        &self,
+        account: &str,
+        idempotency_key: &str,
+    ) -> Result<Option<BTreeSet<String>>, Fault> {
+        if !self.request(RequestVerb::Issue)?.uses_placeholder("key") {
+            return Ok(None);
+        }
+        let marked = self.list_pages(account, Some(idempotency_key)).await?;
+        Ok((!marked.is_empty()).then(|| marked.into_iter().map(|key| key.id).collect()))
+    }
+}
+
+impl HttpProvider {
+    async fn list_pages(&self, account: &str, mark: Option<&str>) -> Result<Vec<KeyInfo>, Fault> {
         let request = self.request(RequestVerb::List)?;
         let (mut keys, mut previous_body) = (Vec::new(), None);
         for page in 1..=MAX_PAGES {
@@ -39,7 +60,7 @@ impl KeyIssuer for HttpProvider {
                 .send_checked(request, &[("account", account), ("page", &page.to_string())])
                 .await?;
             let body: Value = reply.json()?;
-            let (item_count, matching) = self.parse_list_page(request, account, &body)?;
+            let (item_count, matching) = self.parse_list_page(request, account, mark, &body)?;
             keys.extend(matching);
             if item_count == 0 || !request.uses_placeholder("page") {
                 return Ok(keys);
@@ -53,14 +74,13 @@ impl KeyIssuer for HttpProvider {
         }
         Err(Fault::rejected(format!("`list`: there are more than {MAX_PAGES} pages")))
     }
-}
 
-impl HttpProvider {
-    /// Returns the number of items on a page, and the keys of the items that match `where`.
+    /// Returns the number of items on a page, and the keys of the items that match `where` and have the mark.
     fn parse_list_page(
         &self,
         request: &RequestSpec,
         account: &str,
+        mark: Option<&str>,
         body: &Value,
     ) -> Result<(usize, Vec<KeyInfo>), Fault> {
         let missing =
@@ -70,7 +90,7 @@ impl HttpProvider {
         let items = items.ok_or_else(|| missing(&format!("list at `{}`", pointers.items)))?;
         let mut matching = Vec::new();
         for item in items {
-            let mut is_match = true;
+            let mut is_match = mark.is_none_or(|mark| has_mark(item, mark));
             for (pointer, template) in &pointers.conditions {
                 let expected = self.client.fill_template(template, &[("account", account)])?;
                 is_match &=
@@ -88,6 +108,18 @@ impl HttpProvider {
             }
         }
         Ok((items.len(), matching))
+    }
+}
+
+/// Whether a text anywhere in `item` contains `mark` as a whole word, so that `shop-2` is not found in `shop-20`.
+fn has_mark(item: &Value, mark: &str) -> bool {
+    match item {
+        Value::String(text) => text.match_indices(mark).any(|(start, _)| {
+            !text[..start].ends_with(char::is_alphanumeric)
+                && !text[start + mark.len()..].starts_with(char::is_alphanumeric)
+        }),
+        Value::Object(fields) => fields.values().any(|field| has_mark(field, mark)),
+        Value::Array(_) | Value::Null | Value::Bool(_) | Value::Number(_) => false,
     }
 }
 

@@ -2,6 +2,8 @@
 
 mod check;
 
+use std::collections::BTreeSet;
+
 use async_trait::async_trait;
 use minijinja::Value;
 use provider_sdk::{
@@ -183,6 +185,36 @@ impl RecipeProvider {
         Ok(is_found.then(|| self.read_key(&mut run, account)).transpose()?)
     }
 
+    /// Runs `list`, and returns the ids of the items that meet a condition. `None` if the recipe lacks the condition, or if
+    /// it evaluates to nothing, which says that the service does not show it.
+    async fn select_keys(
+        &self,
+        account: &str,
+        idempotency_key: Option<&str>,
+        condition: Option<&Expression>,
+    ) -> Result<Option<BTreeSet<String>>, Fault> {
+        let items = self.connection.recipe.operation(Verb::List).and_then(|list| list.items.as_ref());
+        let (Some(items), Some(condition)) = (items, condition) else { return Ok(None) };
+        let (mut run, mut ids) = (self.start(Verb::List, Some(account))?, BTreeSet::new());
+        run.scope.set("idempotency_key", idempotency_key);
+        run.execute().await?;
+        for item in run.scope.list(items)? {
+            run.scope.set("item", item);
+            // Only the credential's own keys can have its mark, but an adopted key may not pass the filter.
+            if idempotency_key.is_some() && !run.scope.test(run.operation.filter.as_ref(), true)? {
+                continue;
+            }
+            let value = run.scope.evaluate(&LENIENT, condition)?;
+            if value.is_none() || value.is_undefined() {
+                return Ok(None);
+            }
+            if value.is_true() {
+                ids.insert(self.read_key(&mut run, account)?.id);
+            }
+        }
+        Ok(Some(ids))
+    }
+
     async fn own_principal(&self, account: Option<&str>) -> Result<Option<String>, Fault> {
         if !self.has(Verb::OwnKey) {
             return Ok(None);
@@ -328,6 +360,20 @@ impl KeyIssuer for RecipeProvider {
         let own_principal = self.own_principal(Some(account)).await?;
         keys.retain(|key| Some(&key.id) != own_principal.as_ref());
         Ok(keys)
+    }
+
+    async fn find_marked_keys(
+        &self,
+        account: &str,
+        idempotency_key: &str,
+    ) -> Result<Option<BTreeSet<String>>, Fault> {
+        let marked = self.connection.recipe.operation(Verb::List).and_then(|list| list.marked.as_ref());
+        self.select_keys(account, Some(idempotency_key), marked).await
+    }
+
+    async fn list_active_keys(&self, account: &str) -> Result<Option<BTreeSet<String>>, Fault> {
+        let active = self.connection.recipe.operation(Verb::List).and_then(|list| list.active.as_ref());
+        self.select_keys(account, None, active).await
     }
 
     async fn identify_key(&self, account: &str, login: &Login) -> Result<Option<KeyInfo>, Fault> {

@@ -226,6 +226,8 @@ pub struct Operation {
     pub filter: Option<Expression>,
     pub expires: Option<Expression>,
     pub last_used: Option<Expression>,
+    pub marked: Option<Expression>,
+    pub active: Option<Expression>,
     pub refused: Option<Expression>,
     pub value: Option<Expression>,
     pub revision: Option<Expression>,

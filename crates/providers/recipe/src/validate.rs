@@ -151,7 +151,9 @@ fn signature(recipe: &Recipe, verb: Verb) -> [&'static [&'static str]; 3] {
             if recipe.keys.pair.is_some() { &["id"] } else { &["id", "secrets"] },
             &["expires"],
         ],
-        Verb::List => [&[], &["items", "id"], &["where", "expires", "lastUsed"]],
+        Verb::List => {
+            [&["idempotency_key"], &["items", "id"], &["where", "expires", "lastUsed", "marked", "active"]]
+        }
         Verb::Identify => [&["id", "password", "secrets"], &["id"], &["expires", "lastUsed"]],
         Verb::Describe => [&["id", "password", "secrets"], &["rights"], &["where"]],
         Verb::OwnKey => [&[], &["id"], &[]],
@@ -271,6 +273,8 @@ impl<'a> KnownNames<'a> {
             ("where", operation.filter.as_ref()),
             ("expires", operation.expires.as_ref()),
             ("lastUsed", operation.last_used.as_ref()),
+            ("marked", operation.marked.as_ref()),
+            ("active", operation.active.as_ref()),
             ("refused", operation.refused.as_ref()),
             ("value", operation.value.as_ref()),
             ("revision", operation.revision.as_ref()),

@@ -132,6 +132,9 @@ operations! {
         Changes issue_key: Issue(request: &IssueRequest<'_> as SentIssue) -> Result<IssuedKey, Fault>;
         Reads list_keys: Issued { account: &str as String } -> Result<Vec<KeyInfo>, Fault>;
         Reads identify_key: IdentifyKey { account: &str as String, login: &Login as SentLogin } -> Result<Option<KeyInfo>, Fault>;
+        Reads find_marked_keys: FindMarkedKeys { account: &str as String, idempotency_key: &str as String }
+            -> Result<Option<BTreeSet<String>>, Fault>;
+        Reads list_active_keys: ActiveKeys { account: &str as String } -> Result<Option<BTreeSet<String>>, Fault>;
     } with {
         fn removal_command(&self, account: &str, principal: &str) -> Option<String> {
             self.local_provider()?.issuer().removal_command(account, principal)

@@ -7,11 +7,12 @@ use model::process::{
     INHERITED_VERSION,
     attempt::{FailureClass, PlaceObservation, PlaceStatus, Step, StepOutcome, VersionObservation},
 };
-use provider_sdk::{Fault, Login, PlaceKind, Provider, RetireRequest, ValueOrigin};
+use provider_sdk::{Fault, KeyRules, Login, PlaceKind, Provider, RetireRequest, ValueOrigin};
 
 use super::{
     StepTools, describe_closed_sessions, done,
-    keys::{retire_by_id, retire_unrecorded_keys},
+    keys::{require_no_unrecorded_keys, retire_by_id},
+    own_keys,
     rotation::{admin_not_disabled, disables_admin},
 };
 use crate::task::{RotationContext, StepTask};
@@ -56,13 +57,11 @@ pub(super) async fn retire_users(
                 Err(Fault::permanent("the token can only be revoked with its own value"))
             }
             (true, true) if rules.replaces_in_place || is_key => {
-                retire_by_id(std::slice::from_ref(user), provider)
-                    .await
-                    .map(|()| format!("the value of `{user}` is revoked"))
+                delete_key(rotation, user, rules, provider).await
             }
-            (true, true) => retire_unrecorded_keys(rotation, user, rules, provider)
+            (true, true) => require_no_unrecorded_keys(rotation, user, rules, provider)
                 .await
-                .map(|()| format!("`{user}` has no value any more")),
+                .map(|()| format!("`{user}` has no unrecorded value")),
             (true, false) => disable_user(provider, &stand_in).await,
             (false, true) => continue,
             (false, false) => sever(provider, &stand_in).await,
@@ -88,6 +87,23 @@ pub(super) async fn retire_users(
     } else {
         StepOutcome::Observed { note, places, has_unseen_clients }
     })
+}
+
+async fn delete_key(
+    rotation: &RotationContext,
+    id: &str,
+    rules: KeyRules,
+    provider: &dyn Provider,
+) -> Result<String, Fault> {
+    for login in &rotation.proof.revived {
+        if login.principal == id
+            && let Some(reason) = own_keys::reason_to_keep_revived(rotation, login, rules, provider).await?
+        {
+            return Err(Fault::permanent(reason));
+        }
+    }
+    retire_by_id(&[id.to_owned()], provider).await?;
+    Ok(format!("the value of `{id}` is revoked"))
 }
 
 async fn disable_user(provider: &dyn Provider, stand_in: &Login) -> Result<String, Fault> {

@@ -4,7 +4,7 @@ use model::{
     caps,
     process::attempt::{FailureClass, PlaceholderKey, StepOutcome},
     sealed::associated,
-    time::{Span, Time},
+    time::Span,
 };
 use provider_sdk::{
     Fault, IssueRequest, IssueSeverity, IssuedKey, KeyInfo, KeyRights, KeyRules, Login, LoginActivity,
@@ -12,7 +12,7 @@ use provider_sdk::{
 };
 
 use super::{
-    StepTools, publish, rights,
+    StepTools, own_keys, publish, rights,
     rotation::{bundle, candidate, next_user, preflight_requirements, retire_request, without_effect},
     wait_for_delay,
 };
@@ -117,39 +117,37 @@ struct AccountKeys {
     recorded: Vec<String>,
     /// Issued by this rotation, without a secret that Revolve still has.
     lost: Vec<String>,
-    /// Created by someone else since the candidate was prepared.
+    /// Not known to be Revolve's.
     foreign: Vec<String>,
 }
 
-/// An unrecorded key counts as lost only soon after a request with an unknown outcome, and only if it has never been
-/// used. Nobody has the secret of a lost key.
 async fn classify_keys(
     rotation: &RotationContext,
     account: &str,
     rules: KeyRules,
     provider: &dyn Provider,
 ) -> Result<AccountKeys, Fault> {
+    let listed = list_keys(account, rules, provider).await?;
+    let lost = own_keys::find_lost_candidates(rotation, account, &listed, provider).await?;
     let mut keys = AccountKeys::default();
-    for key in list_keys(account, rules, provider).await? {
-        let is_discarded = rotation.candidate.as_ref().is_some_and(|it| it.login.principal == key.id);
+    for key in listed {
         if rotation.recorded_principals.contains(&key.id) {
             keys.recorded.push(key.id);
-        } else if is_discarded || (rotation.proof.may_have_lost_key && !has_been_used(&key, provider).await?)
-        {
+            continue;
+        }
+        let is_discarded = match &rotation.candidate {
+            Some(candidate) if candidate.login.principal == key.id => {
+                own_keys::reason_to_keep(rotation, candidate, rules, provider).await?.is_none()
+            }
+            Some(_) | None => false,
+        };
+        if is_discarded || lost.contains(&key.id) {
             keys.lost.push(key.id);
         } else {
             keys.foreign.push(key.id);
         }
     }
     Ok(keys)
-}
-
-async fn has_been_used(key: &KeyInfo, provider: &dyn Provider) -> Result<bool, Fault> {
-    if key.last_used.is_some() {
-        return Ok(true);
-    }
-    let login = Login::new(&key.id, Material::default());
-    Ok(matches!(provider.inspector().logins_since(&login, Time(0)).await?, LoginActivity::Active(_)))
 }
 
 fn describe_deleted(ids: &[String]) -> Option<String> {
@@ -172,15 +170,17 @@ pub(super) async fn retire_lost_keys(
     Ok(describe_deleted(&lost).into_iter().chain(kept).collect())
 }
 
-pub(super) async fn retire_unrecorded_keys(
+/// Fails if the account has keys that Revolve has never held. They may be in use by others, so a person has to end them.
+pub(super) async fn require_no_unrecorded_keys(
     rotation: &RotationContext,
     account: &str,
     rules: KeyRules,
     provider: &dyn Provider,
 ) -> Result<(), Fault> {
-    let mut ids = list_key_ids(account, rules, provider).await?;
-    ids.retain(|id| !rotation.recorded_principals.contains(id));
-    retire_by_id(&ids, provider).await
+    match check_unrecorded_keys(&rotation.recorded_principals, account, rules, provider).await? {
+        Some(issue) => Err(Fault::permanent(issue.message)),
+        None => Ok(()),
+    }
 }
 
 pub(super) async fn retire_by_id(ids: &[String], provider: &dyn Provider) -> Result<(), Fault> {
@@ -216,7 +216,7 @@ pub(super) async fn issue(
     }
     let (mut deleted_keys, last_key) =
         make_room(rotation, account, rules, provider).await.map_err(without_effect)?;
-    let key = format!("{}-{}", rotation.credential, reserved.number);
+    let key = own_keys::request_name(rotation, reserved.number);
     let request = IssueRequest { inherited: inherited.as_ref(), ..issue_request(rotation, account, &key) };
     let issued = provider.issuer().issue_key(&request).await;
     let IssuedKey { login, expires } = issued.map_err(|fault| match describe_deleted(&deleted_keys) {

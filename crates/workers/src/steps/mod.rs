@@ -19,6 +19,7 @@ mod keys;
 pub mod lost_users;
 mod lost_value;
 mod open_sessions;
+mod own_keys;
 mod placeholder;
 mod places;
 mod proof;

@@ -5,6 +5,7 @@ use provider_sdk::{Fault, KeyInfo, KeyRules, Provider};
 
 use super::{
     keys::{issue_request, list_keys, retire_by_id},
+    own_keys,
     rotation::next_user,
 };
 use crate::task::{RotationContext, StepTask};
@@ -25,8 +26,9 @@ pub(super) async fn issue_if_needed(
     }
     let account = next_user(rotation);
     let listed = list_keys(account, rules, provider).await?;
-    let (ending, remaining): (Vec<_>, Vec<_>) =
-        listed.into_iter().partition(|key| is_ended_by(task.step, rotation, key));
+    let ended = ids_ended_by(task.step, rotation, account, &listed, provider).await?;
+    let (ending, remaining): (Vec<_>, Vec<_>) = listed.into_iter().partition(|key| ended.contains(&key.id));
+    let request = format!("{}-placeholder", own_keys::request_name(rotation, rotation.next_version));
     let is_intended = rotation.placeholder == Some(PlaceholderKey::Intended);
     let placeholder = match (&ending[..], &remaining[..]) {
         ([_, ..], []) if !is_intended => PlaceholderKey::Intended,
@@ -34,34 +36,34 @@ pub(super) async fn issue_if_needed(
             // The account may be at its limit of keys, so all but one are deleted first.
             let ids: Vec<String> = others.iter().map(|key| key.id.clone()).collect();
             retire_by_id(&ids, provider).await?;
-            let key = format!("{}-{}-placeholder", rotation.credential, rotation.next_version);
-            let issued = provider.issuer().issue_key(&issue_request(rotation, account, &key)).await?;
+            let issued = provider.issuer().issue_key(&issue_request(rotation, account, &request)).await?;
             PlaceholderKey::Issued { id: issued.login.principal }
         }
-        // An earlier attempt has issued the placeholder, but its response was lost.
-        (_, [lost])
-            if is_intended
-                && !rotation.recorded_principals.contains(&lost.id)
-                && lost.last_used.is_none() =>
-        {
-            PlaceholderKey::Issued { id: lost.id.clone() }
+        // An earlier attempt may have issued the placeholder and lost its response. Any other key stays.
+        (_, [_]) if is_intended => {
+            let lost = own_keys::find_lost(rotation, account, &request, &remaining, provider).await?;
+            let Some(id) = lost.into_iter().next() else { return Ok(None) };
+            PlaceholderKey::Issued { id }
         }
         _ => return Ok(None),
     };
     Ok(Some(StepOutcome::Unfinished(UnfinishedStep::Placeholder(placeholder))))
 }
 
-fn is_ended_by(step: Step, rotation: &RotationContext, key: &KeyInfo) -> bool {
-    let (versions, ends_unrecorded) = if step == Step::Rollback {
-        (
-            rotation.candidate.as_slice(),
-            rotation.proof.may_have_lost_key
-                && key.last_used.is_none()
-                && rotation.candidate.iter().any(|version| version.login.material.is_empty()),
-        )
-    } else {
-        (&rotation.retiring[..], !rotation.inherited.is_empty())
-    };
-    versions.iter().any(|version| version.login.principal == key.id)
-        || (ends_unrecorded && !rotation.recorded_principals.contains(&key.id))
+async fn ids_ended_by(
+    step: Step,
+    rotation: &RotationContext,
+    account: &str,
+    listed: &[KeyInfo],
+    provider: &dyn Provider,
+) -> Result<Vec<String>, Fault> {
+    if step != Step::Rollback {
+        return Ok(rotation.retiring.iter().map(|version| version.login.principal.clone()).collect());
+    }
+    match &rotation.candidate {
+        Some(candidate) if !candidate.login.material.is_empty() => {
+            Ok(vec![candidate.login.principal.clone()])
+        }
+        Some(_) | None => own_keys::find_lost_candidates(rotation, account, listed, provider).await,
+    }
 }

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use model::{evidence::EndedLogin, resource::credential::Strategy};
 use provider_sdk::{Fault, KeyRules, Login, Probe, Provider, ValueOrigin};
 
-use super::{StepTools, keys::list_key_ids};
+use super::{StepTools, own_keys};
 use crate::{
     deadline::respond_within,
     remote::none_if_unknown,
@@ -93,7 +93,15 @@ pub(super) async fn probe_all<'a>(
             enabled_principals(std::slice::from_ref(login), accounts.clone(), rules, provider).await;
         let probe = match enabled {
             Ok(Some(enabled)) if enabled.contains(&login.principal) => {
-                Probe::Admitted("the target lists it as enabled".to_owned())
+                // A key that Revolve leaves to a person must not hold up the credential's rotations.
+                let reason = match are_keys {
+                    true => own_keys::reason_to_keep_revived(rotation, login, rules, provider).await?,
+                    false => None,
+                };
+                reason.map_or_else(
+                    || Probe::Admitted("the target lists it as enabled".to_owned()),
+                    Probe::Untestable,
+                )
             }
             Ok(Some(_)) => Probe::Refused("the target no longer lists it as enabled".to_owned()),
             Ok(None) => Probe::Untestable(
@@ -128,7 +136,7 @@ async fn enabled_principals(
     }
     let mut ids = BTreeSet::new();
     for account in accounts {
-        ids.extend(list_key_ids(account, rules, provider).await?);
+        ids.extend(own_keys::list_all_ids(account, rules, provider).await?);
     }
     Ok(Some(ids))
 }

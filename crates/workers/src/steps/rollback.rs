@@ -9,7 +9,7 @@ use provider_sdk::{Fault, KeyRules, Login, Probe, Provider, RetireRequest, Value
 use super::{
     StepTools, describe_closed_sessions, done, join_notes,
     keys::{describe_lost_token, list_key_ids, overwrites_current, retire_lost_keys},
-    lost_value, open_sessions, placeholder,
+    lost_value, open_sessions, own_keys, placeholder,
     places::missed_sessions,
     proof,
     rotation::{
@@ -99,7 +99,11 @@ async fn retire_candidate(
     let target_may_ignore_deletion = rotation.waited < rules.usable_after
         && !is_known_to_target(rotation, candidate, rules, provider).await?;
     let mut unclosed = Vec::new();
-    if can_distinguish_sessions(task, tools, candidate, current)? {
+    if tools.capabilities(&task.target)?.origin == ValueOrigin::Issued
+        && let Some(reason) = Box::pin(own_keys::reason_to_keep(rotation, candidate, rules, provider)).await?
+    {
+        notes.push(reason);
+    } else if can_distinguish_sessions(task, tools, candidate, current)? {
         unclosed = retire_and_close_sessions(task, rotation, provider, &request, &mut notes).await?;
     } else {
         notes.push(provider.retire(&request).await?);

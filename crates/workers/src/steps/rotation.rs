@@ -14,8 +14,8 @@ use provider_sdk::{
 use super::{
     StepTools, certificate, done, inherited, join_notes, keys,
     lost_value::{self, UserChoice},
-    no_such_step, open_sessions, placeholder, places, proof, proxy, publish, readers, retry_delay, rollback,
-    steady, wait_for_delay, watch,
+    no_such_step, open_sessions, own_keys, placeholder, places, proof, proxy, publish, readers, retry_delay,
+    rollback, steady, wait_for_delay, watch,
 };
 use crate::{
     crash::crash_point,
@@ -319,6 +319,13 @@ async fn retire(
         }
         if origin == ValueOrigin::Generated {
             notes.extend(restore_overwritten(rotation, version, provider).await?);
+        }
+        if origin == ValueOrigin::Issued
+            && let Some(reason) =
+                Box::pin(own_keys::reason_to_keep(rotation, version, rules, provider)).await?
+        {
+            notes.push(reason);
+            continue;
         }
         let request = retire_request(rotation, version);
         notes.push(match disables_admin(task, &request) {

@@ -38,7 +38,7 @@ pub enum UnfinishedStep {
 /// A key whose secret is discarded. It lets Revolve delete all other keys at a service that refuses to delete the last one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PlaceholderKey {
-    /// It is about to be issued. If the response is lost, the key that no version records is taken for the placeholder.
+    /// It is about to be issued. If the response is lost, a key with the mark of that request is the placeholder.
     Intended,
     Issued {
         id: String,

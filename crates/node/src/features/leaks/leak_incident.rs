@@ -25,6 +25,7 @@ use model::{
     time::Time,
 };
 
+use super::revival::look_up_deleted_keys;
 use crate::{
     auth::permission::{Action, check_role},
     consensus::ConsensusError,
@@ -134,11 +135,11 @@ pub(crate) async fn report_leaks(
     for batch in reports.chunks(caps::LEAK_REPORT_BATCH) {
         results.extend(join_all(batch.iter().map(|report| propose_report(call, &state, report))).await);
     }
+    let failed = Box::pin(look_up_deleted_keys(&call.context, &state, &reports)).await;
     let ids = collect_incidents(results)?;
     // The caller may have just revoked its own token, which `current_state` would refuse.
     let state = call.local_state();
-    let leaks =
-        ids.into_iter().map(|id| Ok(document::leak_incident::to_wire(&state, find_leak(&state, id)?)));
+    let leaks = ids.into_iter().map(|id| Ok(failed.describe(&state, find_leak(&state, id)?)));
     Ok(v1::ReportLeaksResponse { leaks: leaks.collect::<Result<_, CallError>>()?, is_audited: false })
 }
 

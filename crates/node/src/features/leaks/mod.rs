@@ -2,3 +2,4 @@
 
 pub(crate) mod leak_incident;
 pub(crate) mod lookup_budget;
+mod revival;

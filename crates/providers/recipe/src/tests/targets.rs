@@ -314,6 +314,20 @@ async fn a_web_page_proves_no_login_at_a_service_of_the_catalog() {
 }
 
 #[tokio::test]
+async fn only_marked_keys_count_as_issued_and_adopted_keys_count_as_active() {
+    let (_, text) = crate::CATALOG.iter().find(|(name, _)| *name == "gitea-access-token").unwrap();
+    let tokens =
+        r#"[{"id": 1, "name": "adopted"}, {"id": 2, "name": "r-app-2"}, {"id": 3, "name": "r-app-20"}]"#;
+    let server = ScriptedServer::start(&[(200, "x-total-count: 3", tokens); 2]);
+    let params = [("admin_user", "revolve"), ("name_prefix", "r-")];
+    let provider = connect_to_text(&server, "gitea-access-token", text, &params);
+    let marked = provider.issuer().find_marked_keys("app", "app-2").await.unwrap();
+    assert_eq!(Vec::from_iter(marked.unwrap()), ["app/2"]);
+    let active = provider.issuer().list_active_keys("app").await.unwrap();
+    assert_eq!(Vec::from_iter(active.unwrap()), ["app/1", "app/2", "app/3"]);
+}
+
+#[tokio::test]
 async fn a_key_that_has_got_a_retired_id_after_a_restore_is_not_deleted() {
     let (gitea, grafana, gitlab) = (
         ("gitea-access-token", ("admin_user", "revolve")),

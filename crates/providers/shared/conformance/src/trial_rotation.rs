@@ -429,6 +429,7 @@ impl<'a> TrialRotation<'a> {
             proof: ProofContext {
                 keeps_evidence: true,
                 may_have_lost_key: true,
+                is_test_account: true,
                 now: now(),
                 versions: self.evidence.clone(),
                 recorded_rights: self.rights.clone(),

@@ -224,10 +224,24 @@ impl State {
             }
             None => match self.doubt_about_refusal(&leak.found) {
                 Some(doubt) => (LeakState::Open, format!("{}: {}", doubt.reason, doubt.next_step)),
-                None => (LeakState::Closed, String::new()),
+                None => self.describe_closed_leak(&leak.found, secret.status),
             },
         };
         LeakProgress { secret, state, detail, awaited_consumers: Vec::new(), is_refused_so_far: false }
+    }
+
+    /// An incident does not count as closed while its value is back, as after a restore of the target.
+    fn describe_closed_leak(&self, found: &FingerprintMatch, status: SecretStatus) -> (LeakState, String) {
+        match self.leaked_version(found) {
+            Some(version) if version.is_revived() => (
+                LeakState::Responding,
+                "it was enabled again: waiting for the target to refuse it".to_owned(),
+            ),
+            Some(version) if status == SecretStatus::Unknown && self.has_revival_finding(version) => {
+                (LeakState::Open, "it may work again at the target: see `revolve finding list`".to_owned())
+            }
+            Some(_) | None => (LeakState::Closed, String::new()),
+        }
     }
 
     fn describe_open_leak(&self, leak: &Leak, status: SecretStatus) -> (LeakState, String) {

@@ -33,6 +33,21 @@ pub trait KeyIssuer: Send + Sync {
         Ok(None)
     }
 
+    /// Lists the keys with the name or mark that `issue_key` gives for this idempotency key. `None` if the target stores
+    /// no such mark, so that a person has to delete the key of a lost response.
+    async fn find_marked_keys(
+        &self,
+        _account: &str,
+        _idempotency_key: &str,
+    ) -> Result<Option<BTreeSet<String>>, Fault> {
+        Ok(None)
+    }
+
+    /// Lists every working key of `account`, if `list_keys` can leave out an adopted one and the target shows it.
+    async fn list_active_keys(&self, _account: &str) -> Result<Option<BTreeSet<String>>, Fault> {
+        Ok(None)
+    }
+
     /// The command that removes a key of `account` by hand, if there is one.
     fn removal_command(&self, _account: &str, _principal: &str) -> Option<String> {
         None
