@@ -18,8 +18,8 @@ use provider_sdk::{Fault, Login, Material};
 use secrecy::SecretString;
 use workers::{
     StepTask, StepTools,
-    steps::{FormerLogin, FormerRefusal, end_at_former_server},
-    task::{LoginProbeRequest, StepSubject},
+    steps::{ControlledPlaces, FormerLogin, FormerRefusal, end_at_former_server},
+    task::{LoginProbeRequest, RotationContext, StepSubject},
 };
 
 /// Begins the name of a former server's place. Versions store their evidence under that name, so it must not change.
@@ -36,6 +36,18 @@ pub(super) struct FormerServerLogin {
     accepted: Option<Time>,
 }
 
+impl FormerServerLogin {
+    /// The login to end, given what the proof has found at the target's current places.
+    fn given(&self, current: &[VersionObservation]) -> FormerLogin {
+        let mut login = self.login.clone();
+        if let ControlledPlaces::Current(names) = &mut login.controlled_places {
+            let tested = current.iter().filter(|it| it.version == self.version);
+            names.extend(tested.map(|it| it.observation.place.clone()));
+        }
+        login
+    }
+}
+
 /// Returns the logins that a step must invalidate on former servers. Only `ProveRefused` has any.
 pub(super) fn logins_to_invalidate(
     state: &State,
@@ -50,13 +62,16 @@ pub(super) fn logins_to_invalidate(
     let rotated =
         state.credential_rotating_admin(&task.target).or(admin_credential(state, secrets, &task.target)?);
     let mut add = |version: u32,
-                   created,
+                   (created, retired): (Time, Option<Time>),
                    accepted: BTreeMap<String, Time>,
                    login: &Login,
                    survivors: &[Login],
                    role: Option<&String>| {
         logins.extend(state.former_servers_of(&task.target.name, created).map(|server| {
             let (place, has_access) = (place_of(server), may_receive_access(state, rotated, server));
+            let is_fresh = accepted.get(&place).zip(retired).is_some_and(|(at, retired)| *at >= retired);
+            let controlled_places =
+                if is_fresh { ControlledPlaces::All } else { ControlledPlaces::Current(Vec::new()) };
             // A target with one place records it under the empty name, which meant this server until the target was moved.
             let accepted =
                 accepted.get(&place).or(accepted.get("").filter(|at| **at <= server.until)).copied();
@@ -66,6 +81,7 @@ pub(super) fn logins_to_invalidate(
                 survivors: survivors.to_vec(),
                 temporary_role: role.cloned(),
                 was_accepted: accepted.is_some(),
+                controlled_places,
                 now: state.now(),
             };
             FormerServerLogin { version, place, login, accepted }
@@ -73,19 +89,13 @@ pub(super) fn logins_to_invalidate(
     };
     match (&task.subject, work.job, work.step) {
         (StepSubject::Rotation(rotation), _, Step::ProveRefused) => {
-            let name = &rotation.credential;
-            let mut survivors = Vec::new();
-            for version in
-                state.versions_of(name).filter(|version| version.state.is_live() && version.sealed.is_some())
-            {
-                survivors
-                    .extend(open_version(state, secrets, name, version.number)?.map(|opened| opened.login));
-            }
-            for retiring in &rotation.retiring {
+            let (name, survivors) = (&rotation.credential, live_logins(state, secrets, rotation)?);
+            for retiring in rotation.retiring.iter().filter(|it| !rotation.proof.is_spared(it.number)) {
                 if let Some(version) = state.versions().get(&(name.clone(), retiring.number)) {
+                    let times = (version.created, version.evidence.as_ref().and_then(|it| it.retired));
                     add(
                         retiring.number,
-                        version.created,
+                        times,
                         state.acceptances_of(version),
                         &retiring.login,
                         &survivors,
@@ -96,17 +106,23 @@ pub(super) fn logins_to_invalidate(
         }
         (StepSubject::Grant(grant), Job::Grant(id), Step::ProveRefused) => {
             if let (Some(login), Some(stored_grant)) = (&grant.login, state.grants().get(&id)) {
-                add(
-                    0,
-                    stored_grant.requested,
-                    grant.accepted.clone().unwrap_or_default(),
-                    login,
-                    &[],
-                    Some(&grant.role),
-                );
+                let accepted = grant.accepted.clone().unwrap_or_default();
+                add(0, (stored_grant.requested, None), accepted, login, &[], Some(&grant.role));
             }
         }
         (StepSubject::Rotation(_) | StepSubject::Grant(_), _, _) => {}
+    }
+    Ok(logins)
+}
+
+fn live_logins(
+    state: &State,
+    secrets: &dyn SecretCipher,
+    rotation: &RotationContext,
+) -> Result<Vec<Login>, TaskError> {
+    let (name, mut logins) = (&rotation.credential, Vec::new());
+    for version in state.versions_of(name).filter(|it| it.state.is_live() && it.sealed.is_some()) {
+        logins.extend(open_version(state, secrets, name, version.number)?.map(|opened| opened.login));
     }
     Ok(logins)
 }
@@ -196,23 +212,10 @@ pub(super) async fn invalidate_logins(
         | StepOutcome::InUse { .. } => return outcome,
     };
     let results = join_all(
-        logins.iter().map(|former| end_at_former_server(former.login.clone(), Arc::clone(tools), timeout)),
+        logins.iter().map(|former| end_at_former_server(former.given(&places), Arc::clone(tools), timeout)),
     );
     for (former, result) in logins.iter().zip(results.await) {
-        let control = result
-            .as_ref()
-            .ok()
-            .and_then(|refusal| refusal.control.or(former.accepted.map(RefusalControl::AcceptedBefore)));
-        let (status, detail) = match result {
-            Ok(FormerRefusal { untested, .. }) if !untested.is_empty() => {
-                (PlaceStatus::CannotBeAsked, untested.join("; "))
-            }
-            Ok(FormerRefusal { reason, .. }) if control.is_some() => (PlaceStatus::Refused, reason),
-            Ok(FormerRefusal { reason, .. }) => {
-                (PlaceStatus::NotProven, format!("this test has not accepted any value here; {reason}"))
-            }
-            Err(fault) => (PlaceStatus::NotReached, with_advice(former, &fault)),
-        };
+        let (status, detail, control) = judge(former, result);
         if let (Job::Grant(_), PlaceStatus::NotReached) = (job, status) {
             let failure = StepFailure::new(FailureClass::Unreachable, format!("{}: {detail}", former.place));
             return StepOutcome::Failed { failure, retry_after: RETRY_AFTER };
@@ -226,6 +229,31 @@ pub(super) async fn invalidate_logins(
         }
     }
     if places.is_empty() { StepOutcome::Done { note } } else { StepOutcome::observed(note, places) }
+}
+
+fn judge(
+    former: &FormerServerLogin,
+    result: Result<FormerRefusal, Fault>,
+) -> (PlaceStatus, String, Option<RefusalControl>) {
+    let FormerRefusal { reason, control, untested, uncontrolled } = match result {
+        Ok(refusal) => refusal,
+        Err(fault) => return (PlaceStatus::NotReached, with_advice(former, &fault), None),
+    };
+    if !uncontrolled.is_empty() {
+        let detail = format!(
+            "every value may be refused at {}, so check by hand that the login is gone there; {reason}",
+            uncontrolled.join(", ")
+        );
+        return (PlaceStatus::NotProven, detail, None);
+    }
+    let control = control.or(former.accepted.map(RefusalControl::AcceptedBefore));
+    if !untested.is_empty() {
+        (PlaceStatus::CannotBeAsked, untested.join("; "), control)
+    } else if control.is_some() {
+        (PlaceStatus::Refused, reason, control)
+    } else {
+        (PlaceStatus::NotProven, format!("this test has not accepted any value here; {reason}"), None)
+    }
 }
 
 /// The advice comes first, because long notes are truncated.

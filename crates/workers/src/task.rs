@@ -166,6 +166,12 @@ pub struct ProofContext {
     pub is_current_refused: bool,
     /// See [`model::State::unclaimed_user`].
     pub unclaimed_user: Option<String>,
+    /// For each certificate to retire that another credential holds too, that credential.
+    pub other_holders: BTreeMap<u32, CredentialName>,
+    /// See [`provider_sdk::IssueRequest::dropped_roots`].
+    pub dropped_roots: Vec<String>,
+    /// The certificates, as `CREDENTIAL@VERSION`, that need a root which is about to leave the trust bundle.
+    pub root_needed_by: Vec<String>,
 }
 
 /// Why the version that stays in use may not work.
@@ -178,6 +184,12 @@ pub enum SurvivorDoubt {
 }
 
 impl ProofContext {
+    /// Whether a superseded certificate stays valid for another credential. A revoked one never does.
+    #[must_use]
+    pub fn is_spared(&self, version: u32) -> bool {
+        self.other_holders.contains_key(&version) && !self.revoked.contains(&version)
+    }
+
     pub(crate) fn evidence_of(&self, version: u32) -> &VersionEvidence {
         static NONE: VersionEvidence = VersionEvidence {
             accepted: BTreeMap::new(),

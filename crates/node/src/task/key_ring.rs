@@ -7,9 +7,7 @@ use model::{
     process::{attempt::Step, rotation::Rotation},
     resource::{credential::Credential, target::Target},
 };
-use provider_sdk::key_ring::{
-    CA_CERTIFICATE, CERTIFICATE_PREFIX, CHECK_URL_PREFIX, CURRENT_CA_PARAM, KeyRing, USED_KEYS_PARAM,
-};
+use provider_sdk::key_ring::{CA_CERTIFICATE, CHECK_URL_PREFIX, CURRENT_CA_PARAM, KeyRing, USED_KEYS_PARAM};
 use provider_sdk::{ValueOrigin, target::kind_of};
 use workers::task::{RingContext, RotationContext};
 
@@ -102,39 +100,9 @@ pub(super) fn add_authorities(
     Ok(())
 }
 
-fn is_trust_bundle(target: &Target) -> bool {
+pub(super) fn is_trust_bundle(target: &Target) -> bool {
     target.profile().has_key_ring
         && kind_of(target).is_ok_and(|kind| kind.capabilities(target).origin == ValueOrigin::Issued)
-}
-
-/// Adds the certificates for which the rotation of a trust bundle has not waited, but which may need its old root.
-pub(super) fn add_certificates(
-    state: &State,
-    secrets: &dyn SecretCipher,
-    rotation: &Rotation,
-    target: &mut Target,
-) -> Result<(), TaskError> {
-    if !is_trust_bundle(target) || !state.may_keep_for_clients(rotation) {
-        return Ok(());
-    }
-    for certificate in state.credentials().values() {
-        let is_certificate =
-            state.targets().get(&certificate.target).is_some_and(|it| it.profile().is_certificate);
-        let (name, bundle) = (&certificate.name, certificate.settings.issued_by.as_ref());
-        // The verifiers of another bundle keep their own copy of the root.
-        if !is_certificate || bundle.is_some_and(|bundle| *bundle != rotation.credential) {
-            continue;
-        }
-        let awaited_below = if bundle.is_some() { certificate.reissue_below } else { 0 };
-        for version in state.versions_of(name).filter(|it| it.state.is_live() && it.number >= awaited_below) {
-            let opened = open_version(state, secrets, name, version.number)?;
-            if let Some(opened) = opened.filter(|it| !it.login.material.is_empty()) {
-                let chain = opened.login.material.get(CA_CERTIFICATE).to_owned();
-                target.params.insert(format!("{CERTIFICATE_PREFIX}{name}@{}", version.number), chain);
-            }
-        }
-    }
-    Ok(())
 }
 
 fn open_keys(

@@ -1,6 +1,7 @@
 //! Turns pending work into a task for the workers: looks up everything that one step needs, and opens its secrets.
 
 pub(crate) mod access;
+pub(crate) mod certificates;
 pub(crate) mod consumer_address;
 pub(crate) mod key_ring;
 mod next_access;
@@ -202,9 +203,8 @@ fn rotation_subject(
     let mut target = key_ring::target_with_check_urls(state, credential, Some(rotation))?;
     if step == Step::Install {
         key_ring::add_authorities(state, secrets, (credential, rotation), &mut target)?;
-    } else if step == Step::Retire {
-        key_ring::add_certificates(state, secrets, rotation, &mut target)?;
     }
+    certificates::add_context(state, secrets, (credential, rotation), (&target, step), &mut subject)?;
     Ok((StepSubject::Rotation(subject), target))
 }
 

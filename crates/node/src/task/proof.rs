@@ -56,6 +56,9 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
         survivor_doubt: survivor_doubt(state, credential, rotation),
         is_current_refused: state.is_current_refused(credential),
         unclaimed_user: state.unclaimed_user(credential).map(str::to_owned),
+        other_holders: std::collections::BTreeMap::new(),
+        dropped_roots: Vec::new(),
+        root_needed_by: Vec::new(),
         counts_idle_sessions: must_confirm_idle
             || (rotation.watch.is_active && state.is_timed_overlap(rotation)),
         started_ago: state.now().since(rotation.started),

@@ -25,7 +25,12 @@ use types::{
     time::{Span, Time},
 };
 
-use crate::{authority::RootCa, chain::CertificateChain, kind::CertificateIssuer, order::CertificateOrder};
+use crate::{
+    authority::RootCa,
+    chain::CertificateChain,
+    kind::CertificateIssuer,
+    order::{CertificateOrder, SignedChain},
+};
 
 /// Polls for as long as an attempt may take, so that only the step's own timeout ends it.
 const POLLING: RetryPolicy =
@@ -109,7 +114,7 @@ impl CertificateIssuer for AcmeIssuer {
         domains: &[String],
         replaces: Option<&CertificateChain>,
         _: Option<&RootCa>,
-    ) -> Result<String, Fault> {
+    ) -> Result<SignedChain, Fault> {
         let account = self.account(Some(order)).await?;
         let mut remote = match order.url.get() {
             Some(url) => account.order(url.clone()).await,
@@ -122,7 +127,8 @@ impl CertificateIssuer for AcmeIssuer {
             self.solver.authorize(&account, &mut remote, domains).await?;
             remote.finalize_csr(order.request.der()).await.map_err(to_fault)?;
         }
-        remote.poll_certificate(&POLLING).await.map_err(to_fault)
+        let pem = remote.poll_certificate(&POLLING).await.map_err(to_fault)?;
+        Ok(SignedChain { pem, root_ids: Vec::new() })
     }
 
     async fn revoke(

@@ -19,7 +19,7 @@ use types::{
 use crate::{
     authority::RootCa,
     chain::{CERTIFICATE_FIELD, CertificateChain, parse_private_key},
-    order::CertificateOrder,
+    order::{CertificateOrder, SignedChain},
     provider::CertificateProvider,
     rights,
     settings::CertificateSettings,
@@ -41,14 +41,14 @@ type ConnectIssuer = fn(Params<'_>, Material, &NodeSettings) -> Result<Box<dyn C
 pub trait CertificateIssuer: Send + Sync {
     async fn check(&self) -> Result<Vec<PreflightIssue>, Fault>;
 
-    /// Returns the certificate and its chain as PEM. An issuer that has several CAs uses one under `root`.
+    /// An issuer that has several CAs uses one under `root`.
     async fn sign(
         &self,
         order: &Arc<CertificateOrder>,
         domains: &[String],
         replaces: Option<&CertificateChain>,
         root: Option<&RootCa>,
-    ) -> Result<String, Fault>;
+    ) -> Result<SignedChain, Fault>;
 
     /// Succeeds if the issuer confirms that the certificate is revoked, also by an earlier call. A permanent fault means
     /// that it has not issued the certificate.

@@ -22,6 +22,22 @@ const MAX_HELD_AGE: Duration = Duration::from_secs(15 * 60);
 
 static ORDERS: Mutex<BTreeMap<String, Arc<CertificateOrder>>> = Mutex::new(BTreeMap::new());
 
+/// The issuer's response to an order.
+#[derive(Clone)]
+pub struct SignedChain {
+    /// The certificate and its chain.
+    pub pem: String,
+    /// The key ids of the roots to which the chain leads. Empty if the issuer does not name them.
+    pub root_ids: Vec<String>,
+}
+
+impl SignedChain {
+    /// Whether the chain is known to lead only to roots among `key_ids`.
+    pub fn leads_only_to(&self, key_ids: &[String]) -> bool {
+        !self.root_ids.is_empty() && self.root_ids.iter().all(|id| key_ids.contains(id))
+    }
+}
+
 pub struct CertificateOrder {
     name: String,
     created: Instant,
@@ -31,8 +47,8 @@ pub struct CertificateOrder {
     pub url: OnceLock<String>,
     /// The end of the pause that the issuer has asked for, and its reason.
     pause: Mutex<Option<(Instant, String)>>,
-    /// When a certificate was last held back, and its chain as PEM.
-    held: Mutex<Option<(Instant, String)>>,
+    /// When a certificate was last held back, and its chain.
+    held: Mutex<Option<(Instant, SignedChain)>>,
 }
 
 impl CertificateOrder {
@@ -62,12 +78,12 @@ impl CertificateOrder {
         lock(&ORDERS).remove(&self.name);
     }
 
-    pub fn hold(&self, pem: &str) {
-        *lock(&self.held) = Some((Instant::now(), pem.to_owned()));
+    pub fn hold(&self, signed: &SignedChain) {
+        *lock(&self.held) = Some((Instant::now(), signed.clone()));
     }
 
-    pub fn recently_held(&self) -> Option<String> {
-        lock(&self.held).clone().filter(|(since, _)| since.elapsed() < MAX_HELD_AGE).map(|(_, pem)| pem)
+    pub fn recently_held(&self) -> Option<SignedChain> {
+        lock(&self.held).clone().filter(|(since, _)| since.elapsed() < MAX_HELD_AGE).map(|(_, held)| held)
     }
 
     pub fn pause_for(&self, seconds: u64, reason: String) {

@@ -21,7 +21,7 @@ use crate::{
     authority::RootCa,
     chain::{CertificateChain, CertificateError, PRIVATE_KEY_FIELD},
     kind::CertificateIssuer,
-    order::CertificateOrder,
+    order::{CertificateOrder, SignedChain},
     path, rights,
     settings::CertificateSettings,
 };
@@ -44,18 +44,35 @@ impl CertificateProvider {
         }
     }
 
-    /// Fails if clients that trust `current` may not trust `pem`, unless `current` is about to fail them too. The fault
-    /// is `Unreachable`, because the step must be retried until then.
-    async fn check_root_is_kept(&self, current: &CertificateChain, pem: &str) -> Result<(), Fault> {
+    /// Fails if clients may not trust the root of a certificate without `issuedBy`, unless `current` is about to fail
+    /// them too. The fault is `Unreachable`, because the step must be retried until then.
+    async fn check_root(
+        &self,
+        current: Option<&CertificateChain>,
+        signed: &SignedChain,
+        dropped_roots: &[String],
+    ) -> Result<(), Fault> {
         // The caller reports a chain that cannot be parsed.
-        let Ok(new) = CertificateChain::from_pem(pem) else { return Ok(()) };
+        let Ok(new) = CertificateChain::from_pem(&signed.pem) else { return Ok(()) };
+        let is_expiring =
+            current.is_some_and(|it| it.is_about_to_expire(Time(UnixTime::now().as_secs() * 1_000)));
+        // Clients outside the bundle may still trust that root, and would lose an expiring certificate under it.
+        let is_last_resort = is_expiring && current.is_some_and(|it| new.reaches_root_of(it));
+        if signed.leads_only_to(dropped_roots) && !is_last_resort {
+            return Err(Fault::unreachable(format!(
+                "the new certificate is held back, because its root `{}` has left a trust bundle, whose verifiers \
+                 would refuse it: name that bundle in `issuedBy`",
+                new.root_name()
+            )));
+        }
+        let Some(current) = current else { return Ok(()) };
         // Public CAs move between roots that systems already trust.
         let are_both_trusted = || {
             load_trusted_cas(None)
                 .is_ok_and(|roots| current.reaches_one_of(&roots) && new.reaches_one_of(&roots))
         };
         if new.reaches_root_of(current)
-            || current.is_about_to_expire(Time(UnixTime::now().as_secs() * 1_000))
+            || is_expiring
             || are_both_trusted()
             || self.issuer.is_revoked(current).await?
         {
@@ -233,20 +250,22 @@ impl KeyIssuer for CertificateProvider {
         let root = self.required_root()?;
         let order = CertificateOrder::resume_or_create(request.idempotency_key, &self.settings).await?;
         let current = request.current.map(CertificateChain::from_login).transpose()?;
-        let trusted = current.as_ref().filter(|_| root.is_none());
-        if let Some((trusted, held)) = trusted.zip(order.recently_held()) {
-            self.check_root_is_kept(trusted, &held).await?;
+        if root.is_none()
+            && let Some(held) = order.recently_held()
+        {
+            self.check_root(current.as_ref(), &held, request.dropped_roots).await?;
         }
         let signed = self.issuer.sign(&order, &self.settings.domains, current.as_ref(), root.as_ref()).await;
         // The order stays open while its certificate is held back, so that retries do not use up an issuer's rate limit.
-        if let (Some(trusted), Ok(pem)) = (trusted, &signed) {
-            self.check_root_is_kept(trusted, pem).await.inspect_err(|_| order.hold(pem))?;
+        if let (None, Ok(signed)) = (&root, &signed) {
+            let checked = self.check_root(current.as_ref(), signed, request.dropped_roots).await;
+            checked.inspect_err(|_| order.hold(signed))?;
         }
         let will_be_retried = signed.as_ref().is_err_and(|fault| fault.class.is_transient());
         if !will_be_retried {
             order.forget();
         }
-        let pem = signed?;
+        let pem = signed?.pem;
         let unusable = |error| Fault::permanent(format!("the issuer's response cannot be used: {error}"));
         let chain = CertificateChain::from_pem(&pem).map_err(unusable)?;
         let material = chain.to_material(&order.key, &self.settings.domains).map_err(unusable)?;

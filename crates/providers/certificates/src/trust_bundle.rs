@@ -5,12 +5,9 @@ mod provider;
 use std::sync::LazyLock;
 
 use provider_sdk::{
-    Capabilities, Fault, KindDocs, Material, NodeSettings, Provider, RightsComparison, TargetAddress, Tested,
-    ValueOrigin,
-    key_ring::{
-        CA_CERTIFICATE, CERTIFICATE_PREFIX, CHECK_URL_PREFIX, InvalidValueError, KeyRing, RenderedRing,
-        USED_KEYS_PARAM,
-    },
+    Capabilities, Fault, KindDocs, Login, Material, NodeSettings, Provider, RightsComparison, TargetAddress,
+    Tested, ValueOrigin,
+    key_ring::{CA_CERTIFICATE, CHECK_URL_PREFIX, InvalidValueError, KeyRing, RenderedRing, USED_KEYS_PARAM},
     params::{KindDescription, Param, ParamError, ParamType, Params},
     target::{StrategyError, TargetKind, invalid_target_fault},
     tls::{CA_CERT, CA_FILE},
@@ -28,7 +25,7 @@ use types::{
 };
 
 use self::provider::{BundleProvider, RootSource};
-use crate::{authority::RootCa, settings::TIMEOUT};
+use crate::{authority::RootCa, chain::CertificateChain, settings::TIMEOUT};
 
 static DESCRIPTION: KindDescription = KindDescription {
     name: "trust-bundle",
@@ -139,6 +136,11 @@ impl TargetKind for TrustBundle {
         Ok(RootCa::import(text.expose_secret()).map_err(InvalidValueError::new)?.to_material())
     }
 
+    fn has_issued(&self, root: &Login, certificate: &Login) -> bool {
+        let both = RootCa::from_login(root).ok().zip(CertificateChain::from_login(certificate).ok());
+        both.is_some_and(|(root, chain)| root.has_signed(&chain) && chain.check_validity().is_ok())
+    }
+
     fn public_fields(&self) -> &'static [&'static str] {
         &[CA_CERTIFICATE]
     }
@@ -165,12 +167,6 @@ impl TargetKind for TrustBundle {
         declared.retain(|name, _| !name.starts_with(CHECK_URL_PREFIX));
         let has_check_urls = declared.len() < target.params.len();
         let used_keys = declared.remove(USED_KEYS_PARAM).unwrap_or_default();
-        declared.retain(|name, _| !name.starts_with(CERTIFICATE_PREFIX));
-        let certificates = target
-            .params
-            .iter()
-            .filter_map(|(name, pem)| Some((name.strip_prefix(CERTIFICATE_PREFIX)?.to_owned(), pem.clone())))
-            .collect();
         let vault = Params::read(&declared, &DESCRIPTION).and_then(read_vault);
         let source = match vault.map_err(|error| invalid_target_fault(target, &error))? {
             Some((settings, request)) => RootSource::Vault {
@@ -180,7 +176,7 @@ impl TargetKind for TrustBundle {
             },
             None => RootSource::Supplied(declared.remove("next_ca")),
         };
-        Ok(Box::new(BundleProvider { source, used_keys, certificates, has_check_urls }))
+        Ok(Box::new(BundleProvider { source, used_keys, has_check_urls }))
     }
 }
 

@@ -21,7 +21,7 @@ use crate::{
     authority::RootCa,
     chain::{CertificateChain, encode_pem},
     kind::{ACCOUNT_DOCS, CertificateIssuer, CertificateKind},
-    order::CertificateOrder,
+    order::{CertificateOrder, SignedChain},
     settings::{
         ADDRESSES, DOMAINS, HANDSHAKE_TIMEOUT, KEY_TYPE, SERVER_NAME, TIMEOUT, USAGES, choose_common_name,
     },
@@ -176,13 +176,12 @@ impl CertificateIssuer for PkiIssuer {
         domains: &[String],
         _: Option<&CertificateChain>,
         root: Option<&RootCa>,
-    ) -> Result<String, Fault> {
+    ) -> Result<SignedChain, Fault> {
         self.client.renew_token().await?;
         let body = json!({
             "csr": order.request.pem().map_err(Fault::permanent)?,
             "common_name": choose_common_name(domains),
             "ttl": self.settings.ttl.as_secs(),
-            "remove_roots_from_chain": true,
         });
         let mut path = self.settings.sign_path.clone();
         if let Some(root) = root
@@ -191,7 +190,15 @@ impl CertificateIssuer for PkiIssuer {
             path = format!("issuer/{}/{path}", self.find_issuer(root).await?);
         }
         let signed: SignedCertificate = self.client.update(&path, &body.to_string()).await?;
-        Ok(format!("{}\n{}\n", signed.certificate, signed.ca_chain.unwrap_or_default().join("\n")))
+        let mut chain = SignedChain { pem: format!("{}\n", signed.certificate), root_ids: Vec::new() };
+        // Servers do not send a root.
+        for pem in signed.ca_chain.unwrap_or_default() {
+            match RootCa::from_pem(&pem) {
+                Ok(root) => chain.root_ids.push(root.key_id()),
+                Err(_) => chain.pem.extend([pem.as_str(), "\n"]),
+            }
+        }
+        Ok(chain)
     }
 
     async fn revoke(&self, chain: &CertificateChain, _: &str, _: bool) -> Result<(), Fault> {

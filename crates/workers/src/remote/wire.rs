@@ -117,6 +117,8 @@ pub(super) struct SentIssue {
     needed_until: Option<Time>,
     #[serde(skip_serializing_if = "Option::is_none")]
     inherited: Option<KeyRights>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    dropped_roots: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -299,7 +301,15 @@ impl Argument for SentInstall {
 
 impl From<&IssueRequest<'_>> for SentIssue {
     fn from(request: &IssueRequest<'_>) -> Self {
-        let IssueRequest { account, idempotency_key, current, lifetime, needed_until, inherited } = *request;
+        let IssueRequest {
+            account,
+            idempotency_key,
+            current,
+            lifetime,
+            needed_until,
+            inherited,
+            dropped_roots,
+        } = *request;
         let (account, key) = (account.to_owned(), idempotency_key.to_owned());
         Self {
             account,
@@ -308,6 +318,7 @@ impl From<&IssueRequest<'_>> for SentIssue {
             lifetime,
             needed_until: Some(needed_until),
             inherited: inherited.cloned(),
+            dropped_roots: dropped_roots.to_vec(),
         }
     }
 }
@@ -323,6 +334,7 @@ impl Argument for SentIssue {
             lifetime: self.lifetime,
             needed_until: self.needed_until.unwrap_or_default(),
             inherited: self.inherited.as_ref(),
+            dropped_roots: &self.dropped_roots,
         }
     }
 

@@ -144,10 +144,22 @@ async fn revoke(
     version: &OpenedVersion,
     provider: &dyn Provider,
 ) -> Result<Probe, Fault> {
+    let holder = rotation.proof.other_holders.get(&version.number);
+    if let Some(holder) = holder
+        && rotation.proof.is_spared(version.number)
+    {
+        return Ok(Probe::Untestable(format!(
+            "it was not revoked, because credential `{holder}` holds it too: rotate `{holder}` to revoke it"
+        )));
+    }
+    let advice = holder.map(|it| format!("; credential `{it}` holds it too, so run `revolve revoke {it}`"));
     match provider.retire(&retire_request(rotation, version)).await {
-        Ok(confirmation) => Ok(Probe::Refused(confirmation)),
+        Ok(confirmation) => Ok(Probe::Refused(format!("{confirmation}{}", advice.unwrap_or_default()))),
         Err(fault) if fault.class == FailureClass::Permanent => Ok(Probe::Untestable(fault.message)),
         Err(fault) if fault.class == FailureClass::RejectedByTarget => Ok(Probe::Unknown(fault)),
         Err(fault) => Err(fault),
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -28,7 +28,19 @@ pub struct FormerLogin {
     pub temporary_role: Option<String>,
     /// Whether the server is known to have accepted the login, so that its refusal needs no other control.
     pub was_accepted: bool,
+    /// The independent places whose refusal needs no control in this step.
+    pub controlled_places: ControlledPlaces,
     pub now: Time,
+}
+
+/// An independent place, such as an SSH host, gives the same response when it refuses every value. Neither an older
+/// acceptance nor one at another place is therefore a control for it.
+#[derive(Clone, Debug)]
+pub enum ControlledPlaces {
+    /// An earlier attempt has seen every place accept the login just before its removal.
+    All,
+    /// The places that the target still has. The proof at the current server judges them.
+    Current(Vec<String>),
 }
 
 /// How a former server has refused a login.
@@ -39,11 +51,17 @@ pub struct FormerRefusal {
     pub control: Option<RefusalControl>,
     /// The places at that server where the login could not be tested, each with the reason.
     pub untested: Vec<String>,
+    /// The independent places whose refusal proves nothing, because they have accepted no value.
+    pub uncontrolled: Vec<String>,
 }
 
 impl FormerRefusal {
     fn stated_by_issuer(reason: String) -> Self {
-        Self { reason, control: Some(RefusalControl::IssuerStatement), untested: Vec::new() }
+        Self::new(reason, Some(RefusalControl::IssuerStatement))
+    }
+
+    const fn new(reason: String, control: Option<RefusalControl>) -> Self {
+        Self { reason, control, untested: Vec::new(), uncontrolled: Vec::new() }
     }
 }
 
@@ -78,8 +96,22 @@ async fn retire_login(former: &FormerLogin, tools: &dyn StepTools) -> Result<For
             .await
             .map(FormerRefusal::stated_by_issuer);
     }
+    retire_at_places(former, tools, provider).await
+}
+
+async fn retire_at_places(
+    former: &FormerLogin,
+    tools: &dyn StepTools,
+    provider: &dyn Provider,
+) -> Result<FormerRefusal, Fault> {
+    let LoginProbeRequest { target, login, .. } = &former.probe_request;
+    let is_independent = tools.key_rules(target).has_independent_places;
     let survivor = former.survivors.iter().find(|survivor| survivor.principal == login.principal);
-    let initial_refusal = probe_refusal(provider, login).await?;
+    let probes = provider.probe_everywhere(login).await;
+    let refusing = probes.iter().filter(|(_, probe)| is_independent && matches!(probe, Probe::Refused(_)));
+    let refusing = Vec::from_iter(refusing.map(|(place, _)| place.clone()));
+    let initial_refusal = find_refusal(probes)?;
+    let uncontrolled = find_uncontrolled(former, provider, refusing).await;
     let was_live = initial_refusal.is_none();
     let control = if was_live {
         Some(RefusalControl::AcceptedBefore(former.now))
@@ -88,10 +120,12 @@ async fn retire_login(former: &FormerLogin, tools: &dyn StepTools) -> Result<For
     };
     // If the user stays in use, a server that refuses the old password has the new one, so it is not a former server.
     // Without the administrative secret, the refusal is all that can be established.
+    // A host that refuses everything may still list a key, whose removal cannot harm the one in use.
+    let may_list_key = !uncontrolled.is_empty() && !has_password_per_host(target, login, tools);
     if let Some(reason) = initial_refusal
-        && (survivor.is_some() || !former.can_administer)
+        && ((survivor.is_some() && !may_list_key) || !former.can_administer)
     {
-        return Ok(FormerRefusal { reason, control, untested: Vec::new() });
+        return Ok(FormerRefusal { uncontrolled, ..FormerRefusal::new(reason, control) });
     }
     if !former.can_administer {
         return Err(Fault::rejected(format!(
@@ -109,15 +143,34 @@ async fn retire_login(former: &FormerLogin, tools: &dyn StepTools) -> Result<For
         )));
     }
     // At independent hosts, retiring also installs the survivor, which must not be copied to a former server.
-    let may_use_survivor = !tools.key_rules(target).has_independent_places;
     let working_survivor = match survivor {
-        Some(survivor) if may_use_survivor && probe_refusal(provider, survivor).await?.is_none() => {
+        Some(survivor) if !is_independent && probe_refusal(provider, survivor).await?.is_none() => {
             Some(survivor)
         }
         Some(_) | None => None,
     };
     let request = RetireRequest { login, survivor: working_survivor };
-    Ok(FormerRefusal { control, ..retire_and_test(former, provider, &request, was_live).await? })
+    let refusal = retire_and_test(former, provider, &request, was_live).await?;
+    Ok(FormerRefusal { control, uncontrolled, ..refusal })
+}
+
+/// Returns those of `refusing`, the independent places that refused the login before its removal, that have no control.
+async fn find_uncontrolled(
+    former: &FormerLogin,
+    provider: &dyn Provider,
+    mut refusing: Vec<String>,
+) -> Vec<String> {
+    let ControlledPlaces::Current(current) = &former.controlled_places else { return Vec::new() };
+    refusing.retain(|place| !current.contains(place));
+    // A host that was only renamed accepts the value in use.
+    if !refusing.is_empty()
+        && former.can_administer
+        && let Some(survivor) = former.survivors.last()
+    {
+        let probes = provider.probe_everywhere(survivor).await;
+        refusing.retain(|place| !probes.iter().any(|(name, probe)| name == place && probe.is_accepted()));
+    }
+    refusing
 }
 
 async fn retire_and_test(
@@ -150,7 +203,7 @@ async fn retire_and_test(
     {
         reason = format!("{reason}; the disabled user remains: {fault}");
     }
-    Ok(FormerRefusal { reason, control: None, untested })
+    Ok(FormerRefusal { untested, ..FormerRefusal::new(reason, None) })
 }
 
 /// Whether retiring `login` removes whichever password its user has at each host.

@@ -52,6 +52,14 @@ pub(super) async fn step(
                 done(format!("signers have no key, so they get this one, although {fault}"))
             })
         }
+        // The fault is `Unreachable`, because the step must be retried until those certificates are replaced.
+        Step::Retire if !rotation.proof.root_needed_by.is_empty() => {
+            return Err(Fault::unreachable(format!(
+                "the old root is kept, because it has issued `{}`: name this bundle in the `issuedBy` of each of these \
+                 credentials, and rotate them",
+                rotation.proof.root_needed_by.join("`, `")
+            )));
+        }
         Step::Install | Step::Verify | Step::Publish | Step::Retire => {
             rotation::step(task, rotation, tools).await?
         }

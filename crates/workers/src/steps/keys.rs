@@ -273,6 +273,7 @@ pub(super) fn issue_request<'a>(
         lifetime: rotation.lifetime.map(|lifetime| Span(lifetime.0 + lifetime.0 / 4)),
         needed_until: rotation.needed_until,
         inherited: rotation.proof.recorded_rights.as_ref(),
+        dropped_roots: &rotation.proof.dropped_roots,
     }
 }
 

@@ -44,7 +44,7 @@ pub use check::{
     TargetCheckReport, check, check_with_report, list_logins, list_user_databases, probe_login,
     read_access_expiry, read_store_access_expiry, survey_target, try_login,
 };
-pub use former_server::{FormerLogin, FormerRefusal, end_at_former_server};
+pub use former_server::{ControlledPlaces, FormerLogin, FormerRefusal, end_at_former_server};
 pub use grant_proof::TestedLeases;
 pub use health::{test_store_access, test_target_access};
 pub use internal::is_internal;

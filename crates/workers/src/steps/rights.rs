@@ -102,7 +102,7 @@ pub(super) async fn compare_with_predecessor(
     let declared = declared_at(&task.target)?;
     let (aspects, differences): (Vec<_>, Vec<_>) = unexpected_changes(&old, &new, &declared).unzip();
     if aspects.is_empty() {
-        return note(describe_expected_rights(&new, &declared));
+        return note(describe_expected_rights(&old, &new, &declared));
     }
     let differences = differences.join("; ");
     // Consumers cannot stay on a predecessor that the target already refuses.
@@ -240,11 +240,16 @@ fn unexpected_changes<'a>(
 }
 
 /// The note for a candidate without unexpected changes. It may still have inherited an aspect in spite of a declaration.
-fn describe_expected_rights(new: &KeyRights, declared: &KeyRights) -> String {
+fn describe_expected_rights(old: &KeyRights, new: &KeyRights, declared: &KeyRights) -> String {
     let ignored: Vec<_> =
         common_aspects(declared, new).filter_map(|name| difference(name, declared, new)).collect();
     if ignored.is_empty() {
-        return "its rights are as expected".to_owned();
+        let changes =
+            Vec::from_iter(common_aspects(declared, old).filter_map(|name| difference(name, old, new)));
+        if changes.is_empty() {
+            return "its rights are as expected".to_owned();
+        }
+        return format!("its rights have changed as the target declares: {}", changes.join("; "));
     }
     format!(
         "it has the rights of its predecessor, which differ from the declared ones: {}",

@@ -62,6 +62,7 @@ async fn former_server_that_rejects_the_change_is_not_taken_for_a_replica() {
             survivors: Vec::new(),
             temporary_role: None,
             was_accepted: true,
+            controlled_places: workers::steps::ControlledPlaces::All,
             now: Time(0),
         };
         let refusal =

@@ -106,6 +106,7 @@ pub(crate) async fn check(call: &ApiCall, request: v1::CheckRequest) -> Result<v
     };
     if let Some(stored) = credential {
         wire_issues.extend(describe_unwatched_users(&call.context, &state, stored));
+        wire_issues.extend(task::certificates::root_notice(&state, keys, stored).as_ref().map(issue_to_wire));
         wire_issues.extend(shared_admin_issues(&state, keys, stored).iter().map(issue_to_wire));
     }
     wire_issues.extend(store_report.issues.iter().map(issue_to_wire));

@@ -10,7 +10,7 @@ use provider_vault::VaultClient;
 use serde_json::Value;
 use types::observation::KeyTimes;
 
-use crate::{authority::RootCa, chain::CertificateChain};
+use crate::authority::RootCa;
 
 const ROTATE_PATH: &str = "root/rotate/internal";
 const SUPPLY_ADVICE: &str = "set the target's `next_ca` to a root with a new key";
@@ -19,8 +19,6 @@ pub struct BundleProvider {
     pub source: RootSource,
     /// The key ids of the bundle's present and former CAs, separated by commas.
     pub used_keys: String,
-    /// The name and chain of each certificate that may need a root which is leaving.
-    pub certificates: Vec<(String, String)>,
     pub has_check_urls: bool,
 }
 
@@ -40,32 +38,6 @@ impl BundleProvider {
             return Err(refuse(&format!("the bundle has already used the key of `{}`", root.subject())));
         }
         Ok(root)
-    }
-
-    /// Fails if a valid certificate chains to the root that is leaving, and not to the one that stays. The fault is
-    /// `Unreachable`, because the step must be retried until those certificates are replaced.
-    fn check_root_is_unused(&self, request: &RetireRequest<'_>) -> Result<(), Fault> {
-        if self.certificates.is_empty() {
-            return Ok(());
-        }
-        let leaving = RootCa::from_login(request.login)?;
-        let staying = request.survivor.map(RootCa::from_login).transpose()?;
-        let mut names = Vec::new();
-        for (name, pem) in &self.certificates {
-            let chain = CertificateChain::from_pem(pem).map_err(Fault::retryable)?;
-            let is_covered = staying.as_ref().is_some_and(|root| root.has_signed(&chain));
-            if leaving.has_signed(&chain) && !is_covered && chain.check_validity().is_ok() {
-                names.push(name.as_str());
-            }
-        }
-        if names.is_empty() {
-            return Ok(());
-        }
-        Err(Fault::unreachable(format!(
-            "the old root is kept, because it has issued `{}`: name this bundle in the `issuedBy` of each of these \
-             credentials, and rotate them",
-            names.join("`, `")
-        )))
     }
 }
 
@@ -127,7 +99,6 @@ impl Provider for BundleProvider {
     }
 
     async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault> {
-        self.check_root_is_unused(request)?;
         Ok(format!("CA `{}` leaves the bundle", request.login.principal))
     }
 

@@ -29,9 +29,6 @@ pub const CURRENT_CA_PARAM: &str = "issued_by.current_ca";
 /// The parameter in which a provider that issues a ring's keys receives the principals that it must not issue again,
 /// separated by commas.
 pub const USED_KEYS_PARAM: &str = "ring.used_keys";
-/// Before a root leaves a trust bundle, its provider receives each certificate that may need it as a parameter: this
-/// prefix and `CREDENTIAL@VERSION`, with the chain as PEM.
-pub const CERTIFICATE_PREFIX: &str = "ring.certificate.";
 
 #[derive(Clone, Debug, Default)]
 pub struct KeyRing {

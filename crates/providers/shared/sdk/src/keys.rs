@@ -78,6 +78,8 @@ pub struct IssueRequest<'a> {
     pub needed_until: Time,
     /// The rights of the previous value. The new one gets them, except where the target declares others.
     pub inherited: Option<&'a KeyRights>,
+    /// For a certificate without `issuedBy`: the key ids of the roots that have left a trust bundle, and are in no other.
+    pub dropped_roots: &'a [String],
 }
 
 impl<'a> IssueRequest<'a> {
@@ -91,6 +93,7 @@ impl<'a> IssueRequest<'a> {
             lifetime: None,
             needed_until: Time(0),
             inherited: None,
+            dropped_roots: &[],
         }
     }
 }

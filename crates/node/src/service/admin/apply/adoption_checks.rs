@@ -21,7 +21,7 @@ use super::{
     notes::ChangeNotes,
     route_check::{Operator, can_test_values},
 };
-use crate::{error::CallError, service::call::ApiCall};
+use crate::{error::CallError, service::call::ApiCall, task::certificates::leaf_certificate};
 
 /// Refuses a revoked value before any target sees it. Returns for each change the name under which its value was
 /// retired, if it was.
@@ -138,13 +138,13 @@ fn check_key_not_shared(
     let id = principal.rsplit('/').next();
     let others =
         state.versions().values().filter(|other| other.credential != put.name && other.state.is_live());
-    let leaf = leaf_certificate(value).filter(|_| is_certificate);
+    let leaf = leaf_certificate(&Material::from_text(value.clone())).filter(|_| is_certificate);
     for other in others.filter(|other| other.principal.rsplit('/').next() == id) {
         let Some(sealed) = &other.sealed else { continue };
         let held =
             call.context.keys.open(state, sealed, &associated::version(&other.credential, other.number))?;
         if held.expose_secret() == value.expose_secret()
-            || (leaf.is_some() && leaf == leaf_certificate(&held))
+            || (leaf.is_some() && leaf == leaf_certificate(&Material::from_text(held.clone())))
         {
             call.record_object("credential", put.name.as_str());
             let (noun, verb) = if is_certificate { ("certificate", "revoke") } else { ("key", "delete") };
@@ -157,12 +157,6 @@ fn check_key_not_shared(
         }
     }
     Ok(())
-}
-
-/// The first certificate of a value. Copies of one certificate may come with different chains.
-fn leaf_certificate(value: &SecretString) -> Option<String> {
-    let material = Material::from_text(value.clone());
-    material.get("certificate").split_once("-----END").map(|(leaf, _)| leaf.to_owned())
 }
 
 /// Recognizes an ended SSH key in a signing key by its public half. An SSH key that an earlier release stored has a

@@ -156,6 +156,7 @@ impl TrialRotation<'_> {
             lifetime,
             needed_until,
             inherited: self.rights.as_ref(),
+            dropped_roots: &[],
         }
     }
 

@@ -215,6 +215,11 @@ pub trait TargetKind: Send + Sync {
         None
     }
 
+    /// For a trust bundle: whether a certificate is valid and chains to one of the bundle's roots.
+    fn has_issued(&self, _root: &Login, _certificate: &Login) -> bool {
+        false
+    }
+
     /// The fields of a value that are not secret, such as a certificate.
     fn public_fields(&self) -> &'static [&'static str] {
         &[]
