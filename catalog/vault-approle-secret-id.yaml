@@ -37,7 +37,7 @@ access:
   role_id: {help: The role ID of Revolve's own role., optional: true}
   secret_id: {help: "Its secret ID, if the role requires one.", optional: true}
 hosts: ["{{ params.url }}"]
-keys: {testedByLookup: true}
+keys: {testedByLookup: true, accountIgnoresCase: true}
 headers: &namespace {X-Vault-Namespace: "{{ params.namespace }}"}
 auth: &own_access
   - when: access.token
@@ -94,8 +94,7 @@ check:
       fail: &too_many the role has {{ accessors | length }} secret IDs, and Revolve can inspect only 100; destroy the unused ones
     - when: account != account | lower
       notice: >-
-        the server ignores the case of a role's name; write it as `{{ account | lower }}`, or Revolve cannot tell whether another
-        credential has the same role
+        the server ignores the case of a role's name; write it as `{{ account | lower }}`, as the server lists it
 
 issue:
   requests:

@@ -161,6 +161,7 @@ pub struct Keys {
     pub replaces_in_place: bool,
     pub rotates_itself: bool,
     pub tested_by_lookup: bool,
+    pub account_ignores_case: bool,
     pub usable_after: Period,
     pub refused_after: Period,
     pub last_use_delay: Period,

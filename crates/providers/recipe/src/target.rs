@@ -101,6 +101,7 @@ impl TargetKind for RecipeKind {
             replaces_in_place: keys.replaces_in_place,
             has_id_as_username: keys.username() == Username::Id,
             rotates_itself: keys.rotates_itself,
+            account_ignores_case: keys.account_ignores_case,
             has_unique_values: keys.origin == Origin::Issued && keys.pair.is_none(),
             ..KeyRules::default()
         }

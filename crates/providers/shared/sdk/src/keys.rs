@@ -41,6 +41,8 @@ pub struct KeyRules {
     pub has_restrictions_per_key: bool,
     /// The service creates each value for one key, so equal values are the same key under any account name.
     pub has_unique_values: bool,
+    /// Names that differ only in case denote the same account.
+    pub account_ignores_case: bool,
 }
 
 impl KeyRules {

@@ -62,6 +62,7 @@ pub(super) fn check(
         if let Some(reason) = login_takeover_reason(call, [before, after], change, put) {
             return Err(denied(reason));
         }
+        check_account_not_shared(call, [before, after], put)?;
         let Some((adopt, credential)) = put.adopt.as_ref().zip(after.credentials().get(&put.name)) else {
             continue;
         };
@@ -113,6 +114,37 @@ pub(super) fn check(
         notes.extend(
             weakness.map(|weakness| format!("the adopted value is weak, because {weakness}: rotate it soon")),
         );
+    }
+    Ok(())
+}
+
+/// Refuses a new account that another credential has under another spelling. The state compares only exact names.
+fn check_account_not_shared(
+    call: &ApiCall,
+    [before, after]: [&State; 2],
+    put: &PutCredential,
+) -> Result<(), CallError> {
+    let Some(target) = after.targets().get(&put.target) else { return Ok(()) };
+    let is_stored = before
+        .credentials()
+        .get(&put.name)
+        .is_some_and(|it| it.target == put.target && it.strategy == put.strategy);
+    if is_stored || !call.context.tools.key_rules(target).account_ignores_case {
+        return Ok(());
+    }
+    let (server, accounts) = (target.server_key(), put.strategy.usernames());
+    for other in after.credentials().values().filter(|other| other.name != put.name) {
+        let mut names = other.strategy.usernames().into_iter();
+        if let Some(name) = names.find(|name| accounts.iter().any(|it| it.eq_ignore_ascii_case(name)))
+            && after.targets().get(&other.target).is_some_and(|it| it.server_key() == server)
+        {
+            call.record_object("credential", put.name.as_str());
+            let message = format!(
+                "credential `{}`: the server ignores the case of names, and `{name}` belongs to credential `{}`",
+                put.name, other.name
+            );
+            return Err(CallError::refused(Code::TakenByAnother, message));
+        }
     }
     Ok(())
 }
