@@ -17,6 +17,7 @@ use model::{
     process::attempt::{
         FailureClass, Liveness, PlaceObservation, PlaceStatus, StepFailure, StepOutcome, VersionObservation,
     },
+    resource::credential::Strategy,
     time::Span,
 };
 use provider_sdk::{
@@ -31,7 +32,7 @@ use super::{
     rotation::{candidate, install_request},
 };
 use crate::{
-    deadline::respond_within,
+    deadline::{self, respond_within},
     task::{OpenedVersion, RotationContext, StepTask, TargetCheck},
     thread_pool,
 };
@@ -41,6 +42,8 @@ const CONSUMER_PROBE_ATTEMPTS: u32 = 3;
 const CONSUMER_PROBE_INTERVAL: Duration = Duration::from_millis(400);
 /// The retry delay after a refusal there. It is short, because the application may have no working login.
 const REFUSAL_RETRY_DELAY: Span = Span(500);
+/// How long the install at a place that has returned may delay a proof.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Queries a target for its places, with `within` as the timeout.
 pub async fn list_places(
@@ -204,6 +207,31 @@ pub(super) async fn install_where_missed(
             .await?;
     }
     Ok(())
+}
+
+/// Installs the value that stays in use at an independent place that has missed it, and has just responded again. Removing
+/// the old key adds the new one only where the old one was still listed.
+pub(super) async fn install_survivor_where_missed(
+    rotation: &RotationContext,
+    rules: KeyRules,
+    severed: &StepOutcome,
+    provider: &dyn Provider,
+) {
+    let Some(survivor) = &rotation.survivor else { return };
+    let newest_retiring = rotation.retiring.iter().map(|it| it.number).max();
+    let is_successor = newest_retiring.is_some_and(|number| number < survivor.number);
+    let has_several_keys = matches!(rotation.strategy, Strategy::Overlapping { .. });
+    let is_still_missed = |name: &str| {
+        matches!(severed, StepOutcome::Observed { places, .. }
+            if places.iter().any(|it| it.observation.place == name && is_missed(&it.observation)))
+    };
+    let mut known = rotation.places.get(&survivor.number).into_iter().flatten();
+    let has_returned = known.any(|it| is_missed(it) && !is_still_missed(&it.place));
+    if rules.has_independent_places && has_several_keys && is_successor && has_returned {
+        let request = InstallRequest { is_urgent: true, ..install_request(rotation, &survivor.login) };
+        // A failure must not hold up a revocation. The proof reports a place that refuses the current value.
+        deadline::at_most(CATCH_UP_TIMEOUT, provider.install(&request)).await;
+    }
 }
 
 fn is_missed(place: &PlaceObservation) -> bool {

@@ -81,6 +81,7 @@ pub(super) async fn step(
         }
         Step::Sever => {
             let outcome = sever(task, rotation, tools, provider).await?;
+            Box::pin(places::install_survivor_where_missed(rotation, rules, &outcome, provider)).await;
             inherited::retire_users(task, rotation, tools, provider, outcome).await
         }
         Step::ProveRefused => {
