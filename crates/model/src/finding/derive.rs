@@ -58,7 +58,7 @@ impl<'a> FindingSearch<'a> {
             Kind::RotationByHand => {
                 Box::new(self.open_rotations().filter_map(move |rotation| self.manual_step_waiting(rotation)))
             }
-            Kind::LoginRefused => Box::new(self.logins_refused()),
+            Kind::LoginRefused => Box::new(self.logins_refused().chain(self.new_logins_refused())),
             Kind::AccessEnding => Box::new(self.access_ending()),
             Kind::KeyExpiring => Box::new(self.keys_expiring().chain(self.own_access_expiring())),
             Kind::KeyRotationWaiting => Box::new(

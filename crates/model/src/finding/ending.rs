@@ -14,7 +14,7 @@ use crate::{
     name::TargetName,
     note::{Note, NoteCode},
     process::{
-        attempt::{FailureClass, PlaceObservation, PlaceStatus, RetryState},
+        attempt::{FailureClass, KeepReason, PlaceObservation, PlaceStatus, RetryState},
         grant::{Grant, GrantStage},
         rotation::{Rotation, RotationOrder, RotationStage},
     },
@@ -39,7 +39,9 @@ impl<'a> FindingSearch<'a> {
     }
 
     fn version_still_live(self, rotation: &Rotation) -> Option<Finding> {
-        if !ENDING_STAGES.contains(&rotation.stage) {
+        // A version that is kept on purpose is reported as a failing rotation, because nobody should disable it.
+        if !ENDING_STAGES.contains(&rotation.stage) || self.state.reason_to_keep_old_value(rotation).is_some()
+        {
             return None;
         }
         let owner = self.selected_owner_of(&rotation.credential)?;
@@ -60,7 +62,7 @@ impl<'a> FindingSearch<'a> {
                     .flat_map(Version::provisional_places)
                     .find_map(|place| self.describe_unproven(place))
             })?;
-            (advise_on_retirement(rotation), reason, format!("revolve rotation get {}", rotation.id))
+            (self.advise_on_retirement(rotation), reason, format!("revolve rotation get {}", rotation.id))
         } else {
             let all: Vec<String> = unreachable.into_iter().collect();
             let advice = if self.state.is_certificate(&rotation.credential) {
@@ -86,6 +88,45 @@ impl<'a> FindingSearch<'a> {
         let is_about_revocation =
             rotation.order == RotationOrder::RevokeFirst || events.any(|event| event.revocation.is_some());
         Some(self.with_failure_cause(rotation, Finding { is_about_revocation, alert_group, ..finding }))
+    }
+
+    fn advise_on_retirement(self, rotation: &Rotation) -> &'static str {
+        let blocks_replacement = rotation.order == RotationOrder::RevokeFirst
+            && rotation.ring.is_none()
+            && rotation.failed_retirements > 0;
+        if blocks_replacement {
+            "Disable the login at the target yourself, because Revolve creates no new version until then."
+        } else if self.state.may_delay_retirement(rotation) {
+            "Revolve keeps trying, so fix the cause. Applications may still need it, so check that they \
+             work with the new version before you disable it yourself."
+        } else {
+            RETRY_ADVICE
+        }
+    }
+
+    /// New versions that a rotation's own test has found refused, unless a login check already reports that.
+    pub(super) fn new_logins_refused(self) -> impl Iterator<Item = Finding> + 'a {
+        self.open_rotations().filter_map(move |rotation| {
+            let name = &rotation.credential;
+            if self.state.reason_to_keep_old_value(rotation) != Some(KeepReason::NewValueRefused)
+                || self.state.is_current_refused(self.state.credentials().get(name)?)
+            {
+                return None;
+            }
+            let text = format!(
+                "The current value of `{name}` no longer works, so Revolve keeps the old one working. Find \
+                 out what changed it at the target.{}",
+                quote(
+                    "The last attempt found",
+                    &sanitize_line(&last_failure_message(&rotation.progress.retry)?)
+                )
+            );
+            let (object, next_step) =
+                (format!("credential/{name}"), format!("revolve rotation get {}", rotation.id));
+            let since = first_attempt_in(rotation, &[rotation.stage]);
+            let finding = Finding::new(Kind::LoginRefused, object, since, text, next_step);
+            Some(finding.with_owners([self.selected_owner_of(name)?]))
+        })
     }
 
     /// Whether no test has ever accepted the version, and the same test has proven the refusal of one that was revoked
@@ -258,17 +299,6 @@ fn describe_still_live(rotation: &Rotation) -> Option<String> {
         format!(" (the step `retire` reported: {})", entry.note.describe())
     });
     Some(format!("{}{retired}", rotation.history[still_live_index].note.describe()))
-}
-
-fn advise_on_retirement(rotation: &Rotation) -> &'static str {
-    let blocks_replacement = rotation.order == RotationOrder::RevokeFirst
-        && rotation.ring.is_none()
-        && rotation.failed_retirements > 0;
-    if blocks_replacement {
-        "Disable the login at the target yourself, because Revolve creates no new version until then."
-    } else {
-        RETRY_ADVICE
-    }
 }
 
 fn last_failure_message(retry: &RetryState) -> Option<String> {

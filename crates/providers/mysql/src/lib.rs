@@ -488,6 +488,18 @@ impl TemporaryUsers for MySqlProvider {
 
 #[async_trait]
 impl Inspector for MySqlProvider {
+    async fn find_lost_rights(&self, _: &Strategy, old: &Login, new: &Login) -> Result<Vec<String>, Fault> {
+        if old.principal == new.principal {
+            return Ok(Vec::new());
+        }
+        let (mut session, users) =
+            (self.admin_session().await?, [old.principal.as_str(), new.principal.as_str()]);
+        let admin = preflight::read_admin_info(&mut session).await?;
+        Ok(second_user::compare(&mut session, &admin, users, self.user_host(), Some(old))
+            .await?
+            .into_losses())
+    }
+
     async fn survey_sessions(&self) -> Result<Option<PartialRead<Vec<TargetSession>>>, Fault> {
         self.list_all_sessions().await.map(Some)
     }

@@ -176,6 +176,12 @@ impl UserComparison {
         self.differences.iter().map(to_issue).collect()
     }
 
+    /// Describes the differences, except for the rights that only the second user has.
+    pub fn into_losses(mut self) -> Vec<String> {
+        self.differences.retain(|difference| difference.blocker != Some(FIRST_USER_BLOCKER));
+        self.differences.into_iter().map(|difference| difference.message).collect()
+    }
+
     pub fn is_equal(&self) -> bool {
         self.differences.is_empty()
     }

@@ -15,6 +15,7 @@ use crate::second_user::RepairMode;
 use crate::second_user::UserPair;
 use crate::topology::PrimaryServer;
 use crate::topology::ServerTopology;
+use crate::topology::SessionSource;
 
 impl PostgresProvider {
     /// Reports a split brain, and consumers that are sent to a former primary.
@@ -77,6 +78,31 @@ impl PostgresProvider {
             roles.extend(preflight::read_role_info(client, &usernames[1]).await?);
         }
         Ok((issues, roles))
+    }
+
+    /// Describes the rights that the user `old` has and `new` lacks. Changes nothing.
+    pub async fn compare_enabled_users(
+        &self,
+        usernames: &[String; 2],
+        old: &str,
+        new: &str,
+    ) -> Result<Vec<String>, Fault> {
+        let topology = self.topology(SessionSource::Cached).await;
+        let primary = topology.primary()?;
+        let client = &*primary.session;
+        let (admin, database) = futures::try_join!(
+            preflight::read_admin_info(client),
+            preflight::login_database(client, &self.connector.settings().consumer_database),
+        )?;
+        let pair = UserPair {
+            server: self,
+            primary,
+            admin: &admin,
+            usernames,
+            current: Some(old),
+            database: &database,
+        };
+        pair.find_losses(old, new).await
     }
 
     /// Like [`Self::check_rotation`], but also reports what could go wrong in later rotations.

@@ -406,6 +406,16 @@ impl TemporaryUsers for PostgresProvider {
 
 #[async_trait]
 impl Inspector for PostgresProvider {
+    async fn find_lost_rights(
+        &self,
+        strategy: &Strategy,
+        old: &Login,
+        new: &Login,
+    ) -> Result<Vec<String>, Fault> {
+        let Strategy::AlternatingUsers { usernames } = strategy else { return Ok(Vec::new()) };
+        self.compare_enabled_users(usernames, &old.principal, &new.principal).await
+    }
+
     async fn survey_sessions(&self) -> Result<Option<PartialRead<Vec<TargetSession>>>, Fault> {
         let results =
             self.run_at_all_servers(|client| async move { inspection::list_sessions(&client).await }).await?;

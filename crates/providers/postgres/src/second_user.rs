@@ -81,6 +81,25 @@ impl UserPair<'_> {
         Ok(issues)
     }
 
+    /// Describes the rights that an application loses in a switch from the user `old` to `new`.
+    pub async fn find_losses(&self, old: &str, new: &str) -> Result<Vec<String>, Fault> {
+        let from = RoleProfile::read(self.session(), old).await?;
+        let to = RoleProfile::read(self.session(), new).await?;
+        let (Some(from), Some(to)) = (&from, &to) else { return Ok(Vec::new()) };
+        let (switch, databases) = (UserSwitch { from, to }, self.databases_used_by(from).0);
+        let is_from_first = old == self.usernames[0];
+        let (first, second) = if is_from_first { (from, to) } else { (to, from) };
+        let shared = objects::shared_role(self.session(), first, second, self.database).await?;
+        let mut issues = roles::check_connect(switch);
+        // A managed second user mirrors the first, so switching back to the first loses no role that was intended.
+        if is_from_first || !self.is_managed() {
+            issues.extend(roles::check(self.session(), switch, &databases).await?);
+        }
+        issues.extend(objects::check(self, switch, &databases, &shared).await?);
+        issues.retain(|issue| issue.severity > IssueSeverity::Notice);
+        Ok(issues.into_iter().map(|issue| issue.message).collect())
+    }
+
     fn session(&self) -> &AdminSession {
         &self.primary.session
     }

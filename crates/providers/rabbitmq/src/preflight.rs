@@ -87,6 +87,14 @@ pub fn compare_accounts(first: &BrokerAccount, second: &BrokerAccount) -> Vec<Pr
     issues
 }
 
+/// Describes what `old` has and `new` does not.
+pub fn find_losses(old: &BrokerAccount, new: &BrokerAccount) -> Vec<String> {
+    let kept = new.user.tags();
+    let tags = old.user.tags().into_iter().filter(|tag| *tag != PROTECTED_TAG && !kept.contains(tag));
+    let others = find_differences(old, new, false).into_iter().map(|issue| issue.message);
+    tags.map(|tag| format!("`{}` lacks the tag `{tag}`", new.user.name)).chain(others).collect()
+}
+
 /// Reports what `source` has and `destination` does not. Unless `only_missing` is set, also reports values that differ.
 fn find_differences(
     source: &BrokerAccount,

@@ -277,6 +277,12 @@ impl AccountControl for RabbitMqProvider {
 
 #[async_trait]
 impl Inspector for RabbitMqProvider {
+    async fn find_lost_rights(&self, _: &Strategy, old: &Login, new: &Login) -> Result<Vec<String>, Fault> {
+        let old = preflight::read_account(&self.api, &old.principal).await?;
+        let new = preflight::read_account(&self.api, &new.principal).await?;
+        Ok(old.zip(new).map(|(old, new)| preflight::find_losses(&old, &new)).unwrap_or_default())
+    }
+
     async fn list_sessions(&self) -> Result<Option<Vec<types::observation::TargetSession>>, Fault> {
         inspection::list_sessions(&self.api).await.map(Some)
     }

@@ -75,6 +75,23 @@ pub fn rights_of(users: &[AclUser], names: &BTreeSet<String>) -> RightsByName {
     rights
 }
 
+/// Describes the rules that `old` has and `new` lacks, at the servers that respond and where `old` is enabled.
+pub async fn find_lost_rules(servers: &[RedisServer], old: &str, new: &str) -> Result<Vec<String>, Fault> {
+    let (names, mut lists) = (BTreeSet::from([old.to_owned(), new.to_owned()]), Vec::new());
+    for server in servers.iter().filter(|server| server.must_respond()) {
+        let place = server.endpoint.to_string();
+        let lost = users_at(server).await.map(|mut users| {
+            users.retain(|user| user.is_enabled || user.name == new);
+            let mut rights = rights_of(&users, &names);
+            let [had, has] = [old, new].map(|name| rights.remove(name).unwrap_or_default());
+            let rules = had.difference(&has).filter(|rule| *rule != "nopass");
+            Vec::from_iter(rules.map(|rule| format!("`{new}` lacks `{rule}` at {place}")))
+        });
+        lists.push((place, lost));
+    }
+    Ok(PartialRead::merge(lists)?.found)
+}
+
 async fn sessions_at(server: &RedisServer) -> Result<Vec<TargetSession>, Fault> {
     let connections = clients::list(server.session()?).await?.ok_or_else(clients::permission_fault)?;
     Ok(connections

@@ -16,6 +16,7 @@ use provider_sdk::{
 use types::{
     observation::TargetSession,
     permissions::LeasePermissions,
+    strategy::Strategy,
     target::SecretPolicy,
     time::Time,
     usage::{AccessRight, ObservedUsage},
@@ -374,6 +375,13 @@ impl TemporaryUsers for RedisProvider {
 
 #[async_trait]
 impl Inspector for RedisProvider {
+    async fn find_lost_rights(&self, _: &Strategy, old: &Login, new: &Login) -> Result<Vec<String>, Fault> {
+        if old.principal == new.principal {
+            return Ok(Vec::new());
+        }
+        inspection::find_lost_rules(&self.discover_servers().await, &old.principal, &new.principal).await
+    }
+
     async fn survey_sessions(&self) -> Result<Option<PartialRead<Vec<TargetSession>>>, Fault> {
         inspection::list_sessions(&self.discover_servers().await).await.map(Some)
     }

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use async_trait::async_trait;
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use provider_sdk::{
     AccountControl, ClosedSessions, Fault, Inspector, InstallRequest, KeyRights, Login, Password,
     PreflightIssue, Probe, Provider, Requirements, RetireRequest, TargetPlace, Topology, Verification,
@@ -135,6 +135,31 @@ impl AccountControl for PasswordProvider {
 
 #[async_trait]
 impl Inspector for PasswordProvider {
+    async fn find_lost_rights(&self, _: &Strategy, old: &Login, new: &Login) -> Result<Vec<String>, Fault> {
+        check_login(old)?;
+        check_login(new)?;
+        let (old, new) = (old.principal.as_str(), new.principal.as_str());
+        let (had, has) = join(
+            self.manage_everywhere(AccountAction::Describe(old)),
+            self.manage_everywhere(AccountAction::Describe(new)),
+        )
+        .await;
+        summarize(&had, true)?;
+        summarize(&has, true)?;
+        let mut lost = Vec::new();
+        for ((host, had), (_, has)) in had.iter().zip(&has) {
+            // One broken host does not hold up the others.
+            let (Ok(had), Ok(has)) = (had, has) else { continue };
+            let differences = if had.has("unreadable") || has.has("unreadable") {
+                vec!["the rights cannot be read".to_owned()]
+            } else {
+                account_differences(old, &combined_rights(&[had]), new, &combined_rights(&[has]))
+            };
+            lost.extend(differences.into_iter().map(|difference| format!("{host}: {difference}")));
+        }
+        Ok(lost)
+    }
+
     async fn test_access(&self, account: &str) -> Result<bool, Fault> {
         Inspector::test_access(&self.0, account).await
     }

@@ -9,7 +9,7 @@ use provider_sdk::{
     PlaceKind, PreflightIssue, Probe, Provider, Requirements, RetireRequest, TargetPlace, Topology,
     Verification, preflight::fail_if_blocking, provider::unknown_password_fault, rights::describe,
 };
-use types::observation::FailureClass;
+use types::{observation::FailureClass, strategy::Strategy};
 
 use crate::{
     authorized_keys::{find_by_fingerprint, find_entries, with_key, without_key},
@@ -129,6 +129,30 @@ impl AccountControl for SshProvider {
 
 #[async_trait]
 impl Inspector for SshProvider {
+    async fn find_lost_rights(&self, _: &Strategy, old: &Login, new: &Login) -> Result<Vec<String>, Fault> {
+        let (old_key, new_key) = (SshKey::of_login(old)?, SshKey::of_login(new)?);
+        let files = self.on_each_host(|host| KeyFile::open(self, host, &new.principal)).await;
+        summarize(&files, true)?;
+        let mut lost = Vec::new();
+        for (host, file) in &files {
+            let Ok(file) = file else { continue };
+            let had = Vec::from_iter(find_entries(&file.content, &old_key.public).map(|entry| entry.options));
+            // Declared options are intended, and a host without the old key has nothing to lose.
+            for entry in find_entries(&file.content, &new_key.public) {
+                if entry.has_undeclared_options(&self.settings.key_options)
+                    && !had.is_empty()
+                    && !had.contains(&entry.options)
+                {
+                    lost.push(format!(
+                        "{host}: it has the options `{}`",
+                        String::from_utf8_lossy(entry.options)
+                    ));
+                }
+            }
+        }
+        Ok(lost)
+    }
+
     async fn test_access(&self, _: &str) -> Result<bool, Fault> {
         let results = self.on_each_host(|host| self.connect_as_login_user(host)).await;
         let reached = results.iter().filter(|(_, result)| result.is_ok()).count();

@@ -9,7 +9,7 @@ use model::{
         misuse::TargetSession,
         usage::{AccessRight, GateEvidence, ObservedUsage},
     },
-    resource::permissions::LeasePermissions,
+    resource::{credential::Strategy, permissions::LeasePermissions},
     time::Time,
 };
 use provider_sdk::{
@@ -167,6 +167,8 @@ operations! {
         Reads hidden_sessions: Unseen -> Result<Option<String>, Fault>;
         Reads list_rights: Rights(names: &BTreeSet<String> as Plain<BTreeSet<String>>) -> Result<RightsByName, Fault>;
         Reads describe_rights: DescribeRights(login: &Login as SentLogin) -> Result<Option<KeyRights>, Fault>;
+        Reads find_lost_rights: LostRights { strategy: &Strategy as Plain<Strategy>, old: &Login as SentLogin, new: &Login as SentLogin }
+            -> Result<Vec<String>, Fault>;
         Reads test_access: TestAccess(account: &str as String) -> Result<bool, Fault>;
         Reads access_expiry: AccessExpiry -> Result<Option<Time>, Fault>;
         Reads granted_rights: Granted(principal: &str as String) -> Result<BTreeSet<AccessRight>, Fault>;

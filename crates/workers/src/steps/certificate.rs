@@ -5,7 +5,7 @@ use futures::future::{join, join_all};
 use model::{
     caps,
     evidence::RefusalControl,
-    process::attempt::{FailureClass, PlaceStatus, StepOutcome, VersionObservation},
+    process::attempt::{FailureClass, KeepReason, PlaceStatus, StepOutcome, VersionObservation},
 };
 use provider_sdk::{Fault, KeyRules, Probe, Provider};
 
@@ -14,6 +14,7 @@ use super::{
     places::{outcome_with_places, to_observation},
     proof::{self, RefusalJudge},
     rotation::retire_request,
+    survivor::keep_old_value,
 };
 use crate::task::{OpenedVersion, RotationContext, StepTask};
 
@@ -57,7 +58,9 @@ pub(super) async fn retire(
     tools: &dyn StepTools,
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
-    confirm_successor(rotation, provider).await?;
+    if let Err((fault, reason)) = confirm_successor(rotation, provider).await {
+        return Ok(keep_old_value(task, tools, fault, reason));
+    }
     let (mut notes, served) = (Vec::new(), proof::last_acceptances(task, rotation, tools, provider).await);
     for version in &rotation.retiring {
         let result = revoke(rotation, version, provider).await?;
@@ -69,21 +72,27 @@ pub(super) async fn retire(
 }
 
 /// Fails if the old certificate may be the only valid one. A handshake does not show a revocation, so this asks the issuer.
-async fn confirm_successor(rotation: &RotationContext, provider: &dyn Provider) -> Result<(), Fault> {
-    let successor = rotation.survivor.as_ref().filter(|_| rotation.proof.may_keep_for_clients);
-    let Some((new, old)) = successor.zip(rotation.retiring.last()) else { return Ok(()) };
+async fn confirm_successor(
+    rotation: &RotationContext,
+    provider: &dyn Provider,
+) -> Result<(), (Fault, KeepReason)> {
+    if !rotation.proof.may_keep_for_clients && !rotation.proof.must_confirm_survivor {
+        return Ok(());
+    }
+    let (Some(new), Some(old)) = (&rotation.survivor, rotation.retiring.last()) else { return Ok(()) };
     match provider.probe(&new.login).await {
         Probe::Live | Probe::Admitted(_) | Probe::Untestable(_) => Ok(()),
-        Probe::Unknown(fault) => Err(fault),
+        Probe::Unknown(fault) => Err((fault, KeepReason::Unconfirmed)),
         Probe::Refused(reason) => {
             if matches!(provider.probe(&old.login).await, Probe::Refused(_)) {
                 return Ok(());
             }
-            Err(Fault::rejected(format!(
+            let fault = Fault::rejected(format!(
                 "the old certificate is kept, because the new one is not valid: to replace it, run \
                  `revolve revoke {}@{}` ({reason})",
                 rotation.credential, new.number
-            )))
+            ));
+            Err((fault, KeepReason::NewValueRefused))
         }
     }
 }

@@ -228,6 +228,7 @@ fn failure_outcome(task: &StepTask, tools: &dyn StepTools, fault: Fault) -> Step
                 class: fault.class,
                 message: fault.message.into(),
                 is_at_store: fault.is_at_store,
+                kept: None,
             },
         },
     }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use model::{
-    process::attempt::{StepOutcome, UnfinishedStep},
+    process::attempt::{KeepReason, StepOutcome, UnfinishedStep},
     time::Span,
 };
 use provider_sdk::{Fault, Provider};
@@ -25,15 +25,32 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause before a retirement checks again for users of the old login. Each check is written to the log.
 const PAUSE_WHILE_USED: Span = Span::seconds(30);
 
-/// Fails if ending the old values would lock an application out. Returns an outcome that has to be recorded first.
+/// Returns a failure if ending the old values would lock an application out, or an outcome that has to be recorded first.
 pub(super) async fn check_before_retiring(
     task: &StepTask,
     rotation: &RotationContext,
     tools: &dyn StepTools,
     provider: &dyn Provider,
+) -> Option<StepOutcome> {
+    let checked = run_checks(task, rotation, tools, provider).await;
+    checked
+        .unwrap_or_else(|fault| Some(survivor::keep_old_value(task, tools, fault, KeepReason::Unconfirmed)))
+}
+
+async fn run_checks(
+    task: &StepTask,
+    rotation: &RotationContext,
+    tools: &dyn StepTools,
+    provider: &dyn Provider,
 ) -> Result<Option<StepOutcome>, Fault> {
-    if let Some(outcome) = Box::pin(survivor::confirm(task, rotation, tools, provider)).await {
-        return Ok(Some(outcome));
+    // Both wait for a server that hangs, so they run together.
+    let (kept, lost_rights) = join(
+        Box::pin(survivor::confirm(task, rotation, tools, provider)),
+        Box::pin(rights::find_lost_rights(rotation, provider)),
+    )
+    .await;
+    if kept.is_some() {
+        return Ok(kept);
     }
     if let Some(outcome) = confirm_stores(rotation, tools).await? {
         return Ok(Some(outcome));
@@ -47,11 +64,8 @@ pub(super) async fn check_before_retiring(
     {
         return Ok(Some(StepOutcome::InUse { by, retry_after: PAUSE_WHILE_USED, new_use: None }));
     }
-    // This comes last, because reading the rights of the old value can count as a use of it. Independent places may not
-    // all have the new value yet, so their rights cannot be compared.
-    if !tools.key_rules(&task.target).has_independent_places {
-        Box::pin(rights::confirm_before_retiring(task, rotation, provider)).await?;
-    }
+    // This comes last, because reading the rights of the old value can count as a use of it.
+    Box::pin(rights::confirm_before_retiring(task, rotation, tools, provider, lost_rights)).await?;
     Ok(None)
 }
 

@@ -18,11 +18,11 @@ use provider_sdk::{
     rights::difference, target::find_target_kind,
 };
 
-use super::{StepTools, rotation::candidate};
+use super::{StepTools, rotation::candidate, survivor};
 use crate::{
     deadline::respond_within,
     remote::none_if_unknown,
-    task::{LoginProbeRequest, RotationContext, StepTask, TargetCheck},
+    task::{LoginProbeRequest, OpenedVersion, RotationContext, StepTask, TargetCheck},
     thread_pool,
 };
 
@@ -117,21 +117,48 @@ pub(super) async fn compare_with_predecessor(
     note(format!("it has other rights than expected: {differences}"))
 }
 
+/// Lists what the old login may do and the new one may not, at a target that compares them itself.
+pub(super) async fn find_lost_rights(
+    rotation: &RotationContext,
+    provider: &dyn Provider,
+) -> Result<Vec<String>, Fault> {
+    let Some((old, new)) = versions_to_compare(rotation) else { return Ok(Vec::new()) };
+    let lost = provider.inspector().find_lost_rights(&rotation.strategy, &old.login, &new.login).await;
+    none_if_unknown(lost.map(Some)).map(Option::unwrap_or_default).map_err(|fault| {
+        fault.with_context(
+            "the old login is kept, because its rights could not be compared with the new one's",
+        )
+    })
+}
+
+/// The old and the new version, if a difference in their rights may keep the old one.
+fn versions_to_compare(rotation: &RotationContext) -> Option<(&OpenedVersion, &OpenedVersion)> {
+    let (old, new) = (rotation.retiring.last()?, rotation.survivor.as_ref()?);
+    let may_keep = rotation.proof.must_confirm_survivor && !rotation.proof.is_about_to_expire;
+    (may_keep && old.number < new.number).then_some((old, new))
+}
+
 /// Compares the rights again before the old value ends, because either value may have been edited during the overlap.
+/// `lost` is the result of [`find_lost_rights`].
 pub(super) async fn confirm_before_retiring(
     task: &StepTask,
     rotation: &RotationContext,
+    tools: &dyn StepTools,
     provider: &dyn Provider,
+    lost: Result<Vec<String>, Fault>,
 ) -> Result<(), Fault> {
-    let (Some(old), Some(new)) = (rotation.retiring.last(), &rotation.survivor) else { return Ok(()) };
-    if !rotation.proof.must_confirm_survivor
-        || rotation.proof.is_about_to_expire
-        || old.number > new.number
-        || !comparison_at(&task.target).is_described()
-    {
-        return Ok(());
-    }
-    let fault = match compare_live_rights(&task.target, &old.login, &new.login, provider).await {
+    let Some((old, new)) = versions_to_compare(rotation) else { return Ok(()) };
+    // Independent places may not all have the new value yet, so they are compared one by one, in `lost`. The rights of a
+    // certificate are signed, and cannot change.
+    let needs_descriptions = comparison_at(&task.target).is_described()
+        && !tools.key_rules(&task.target).has_independent_places
+        && !task.target.profile().is_certificate;
+    let compared = if needs_descriptions {
+        compare_live_rights(&task.target, &old.login, &new.login, provider).await
+    } else {
+        lost
+    };
+    let fault = match compared {
         Ok(differences) if differences.is_empty() => return Ok(()),
         Ok(differences) => Fault::rejected(format!(
             "the old login is kept, because the new one has other rights ({}): give both the same rights, or end the \
@@ -143,7 +170,7 @@ pub(super) async fn confirm_before_retiring(
         Err(fault) => fault,
     };
     // Keeping a value that is already refused protects nothing.
-    if matches!(provider.probe(&old.login).await, Probe::Refused(_)) { Ok(()) } else { Err(fault) }
+    if survivor::is_refused(&old.login, provider).await { Ok(()) } else { Err(fault) }
 }
 
 /// The recorded rights cannot stand in for those of `old`, because by now they are those of `new`.

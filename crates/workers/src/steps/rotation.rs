@@ -43,8 +43,7 @@ pub(super) async fn step(
     let provider = provider?;
     let provider = provider.as_ref();
     if task.step == Step::Retire
-        && let Some(outcome) =
-            Box::pin(readers::check_before_retiring(task, rotation, tools, provider)).await?
+        && let Some(outcome) = Box::pin(readers::check_before_retiring(task, rotation, tools, provider)).await
     {
         return Ok(outcome);
     }

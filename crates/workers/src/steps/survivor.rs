@@ -1,17 +1,17 @@
-//! Keeps the old login while the target refuses the new one, as it does after a restore during the overlap.
+//! Keeps the old login until a test shows that the target accepts the new one, which may have been changed during the
+//! overlap, for example by a restore.
 //!
-//! The refused value is never set again: a person may have changed, disabled or dropped its user because it has leaked.
-
-use std::collections::BTreeSet;
+//! A value that no place accepts is never set again: a person may have changed, disabled or dropped its user because it has
+//! leaked.
 
 use model::{
-    process::attempt::{FailureClass, StepFailure, StepOutcome},
+    process::attempt::{FailureClass, KeepReason, Step, StepFailure, StepOutcome},
     time::Span,
 };
-use provider_sdk::{Login, Probe, Provider};
+use provider_sdk::{Fault, Login, Probe, Provider};
 
-use super::StepTools;
-use crate::task::{RotationContext, StepTask, SurvivorDoubt};
+use super::{StepTools, failure_outcome};
+use crate::task::{RotationContext, StepTask};
 
 /// The first and the longest pause between tests. Directories and services lock an account after a few failed logins.
 const DATABASE_PAUSES: (Span, Span) = (Span::seconds(5), Span::minutes(1));
@@ -24,46 +24,76 @@ pub(super) async fn confirm(
     tools: &dyn StepTools,
     provider: &dyn Provider,
 ) -> Option<StepOutcome> {
-    let (doubt, new) = (rotation.proof.survivor_doubt?, rotation.survivor.as_ref()?);
-    let (old, user) = (&rotation.retiring.last()?.login, &new.login.principal);
-    // An independent place gets the new value when the old one is removed there.
-    if tools.key_rules(&task.target).has_independent_places {
+    // The places of a certificate show only what they serve, so its retirement asks the issuer instead.
+    if rotation.proof.survivor_doubt.is_none() || task.target.profile().is_certificate {
         return None;
     }
-    let (is_database, users) = (tools.lists_sessions(&task.target), BTreeSet::from([user.clone()]));
-    // A database that cannot list its users is left to the periodic check.
-    if is_database
-        && doubt == SurvivorDoubt::Untested
-        && matches!(provider.inspector().enabled_users(&users).await, Ok(None))
-    {
-        return None;
-    }
-    let reason = find_refusal(&new.login, provider).await?;
+    let (old, new, name) = (rotation.retiring.last()?, rotation.survivor.as_ref()?, &rotation.credential);
+    let reason = match find_refusal(&new.login, provider).await {
+        Ok(refusal) => refusal?,
+        Err(_) if task.step != Step::Retire => return None,
+        // A test of the old login would only wait for the same unreachable target again.
+        Err(fault) if fault.class != FailureClass::Unreachable && is_refused(&old.login, provider).await => {
+            return None;
+        }
+        Err(fault) => {
+            let message = format!(
+                "the old login is kept, because the test of the new one is inconclusive ({fault}): fix the cause, \
+                 or end the old one with `revolve revoke {name}@{} --reason-code superseded`",
+                old.number
+            );
+            return Some(keep_old_value(task, tools, Fault { message, ..fault }, KeepReason::Unconfirmed));
+        }
+    };
     // If the old login is refused too, either keeping it protects nothing or the test refuses every value.
-    if find_refusal(old, provider).await.is_some() {
+    if is_refused(&old.login, provider).await {
         return None;
     }
     let message = format!(
-        "the old login is kept, because the new one is refused: to replace it, run `revolve revoke {}@{}` ({reason})",
-        rotation.credential, new.number
+        "the old login is kept, because the new one is refused: to replace it, run `revolve revoke {name}@{}` ({reason})",
+        new.number
     );
-    let (first, longest) = if is_database { DATABASE_PAUSES } else { OTHER_PAUSES };
+    let failure = StepFailure::new(FailureClass::RejectedByTarget, message);
+    let (first, longest) = if tools.lists_sessions(&task.target) { DATABASE_PAUSES } else { OTHER_PAUSES };
     Some(StepOutcome::Failed {
-        failure: StepFailure::new(FailureClass::RejectedByTarget, message),
+        failure: StepFailure { kept: Some(KeepReason::NewValueRefused), ..failure },
         // The pause grows eightfold with each failure, and reaches the longest one after two.
         retry_after: Span(first.0 * 8_u64.pow(task.failures.min(2))).min(longest),
     })
 }
 
-/// Returns the reason if a place refuses the login and none accepts it.
-async fn find_refusal(login: &Login, provider: &dyn Provider) -> Option<String> {
-    let mut refusal = None;
+/// The outcome of a retirement that a check has stopped before it changed anything at the target.
+pub(super) fn keep_old_value(
+    task: &StepTask,
+    tools: &dyn StepTools,
+    fault: Fault,
+    reason: KeepReason,
+) -> StepOutcome {
+    let mut outcome = failure_outcome(task, tools, fault);
+    if let StepOutcome::Failed { failure, .. } = &mut outcome {
+        failure.kept = Some(reason);
+    }
+    outcome
+}
+
+/// Whether a place refuses the login and none accepts it.
+pub(super) async fn is_refused(login: &Login, provider: &dyn Provider) -> bool {
+    matches!(find_refusal(login, provider).await, Ok(Some(_)))
+}
+
+/// Returns the reason if a place refuses the login and none accepts it. Fails if no place does either.
+async fn find_refusal(login: &Login, provider: &dyn Provider) -> Result<Option<String>, Fault> {
+    let (mut refusal, mut unknown, mut untestable) = (None, None, None);
     for (_, probe) in provider.probe_everywhere(login).await {
         match probe {
-            Probe::Live | Probe::Admitted(_) => return None,
+            Probe::Live | Probe::Admitted(_) => return Ok(None),
             Probe::Refused(reason) => refusal = Some(reason),
-            Probe::Unknown(_) | Probe::Untestable(_) => {}
+            Probe::Unknown(fault) => unknown = unknown.or(Some(fault)),
+            Probe::Untestable(reason) => untestable = Some(Fault::rejected(reason)),
         }
     }
-    refusal
+    if refusal.is_some() {
+        return Ok(refusal);
+    }
+    Err(unknown.or(untestable).unwrap_or_else(|| Fault::retryable("there is no place to test it at")))
 }

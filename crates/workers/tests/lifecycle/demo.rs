@@ -59,6 +59,20 @@ async fn a_rotation_overlaps_and_ends_with_the_old_password_refused_and_its_sess
 }
 
 #[tokio::test]
+async fn the_old_password_is_kept_while_the_test_of_the_new_one_is_inconclusive() {
+    let fixture = Fixture::new().await;
+    let first = fixture.rotate_to(None, 1).await;
+    let survivor = Some(fixture.rotate_to(Some(&first), 2).await);
+    let mut retirement = RotationContext { retiring: vec![first], survivor, ..rotation(None, None) };
+    retirement.proof.survivor_doubt = Some(workers::task::SurvivorDoubt::Untested);
+    let retire = task(&fixture.target, &fixture.key, Step::Retire, StepSubject::Rotation(retirement));
+    drop(fixture.service);
+    let outcome = perform(&retire, TIMEOUT).await;
+    assert!(outcome.to_string().contains("inconclusive"), "{outcome}");
+    assert!(matches!(outcome, StepOutcome::Failed { failure, .. } if failure.kept.is_some()));
+}
+
+#[tokio::test]
 async fn only_the_failure_of_a_store_is_marked_as_one() {
     let fixture = Fixture::new().await;
     let version = fixture.rotate_to(None, 1).await;

@@ -167,8 +167,12 @@ fn a_failed_publication_is_critical_if_it_locks_readers_out() {
         machine.ok(PutCredential { stores, ..credential("orders-db", strategy) });
         let id = machine.trigger();
         machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify]);
-        let failure =
-            StepFailure { class: FailureClass::WrongCredential, message: "denied".into(), is_at_store: true };
+        let failure = StepFailure {
+            class: FailureClass::WrongCredential,
+            message: "denied".into(),
+            is_at_store: true,
+            kept: None,
+        };
         machine.attempt(
             Job::Rotation(id),
             Step::Publish,

@@ -14,7 +14,7 @@ use crate::{
     level::Level,
     name::RotationId,
     process::{
-        attempt::{FailureClass, Job, Step, StepFailure, StepOutcome, UnfinishedStep},
+        attempt::{FailureClass, Job, KeepReason, Step, StepFailure, StepOutcome, UnfinishedStep},
         rotation::RotationStage,
     },
     refusal::Code,
@@ -328,7 +328,12 @@ fn the_first_servers_of_a_secret_are_read_soon_and_kept_while_it_is_declared() {
 #[test]
 fn a_revocation_waits_for_a_failed_request_only_at_the_target() {
     let [store, target] = [true, false].map(|is_at_store| StepOutcome::Failed {
-        failure: StepFailure { class: FailureClass::Unreachable, message: "it is down".into(), is_at_store },
+        failure: StepFailure {
+            class: FailureClass::Unreachable,
+            message: "it is down".into(),
+            is_at_store,
+            kept: None,
+        },
         retry_after: Span(0),
     });
     assert_eq!(store.clone().downgrade_to(Level::FIFTH), target);
@@ -360,14 +365,36 @@ fn a_revocation_waits_for_a_failed_request_only_at_the_target() {
 }
 
 #[test]
+fn an_old_value_that_is_kept_on_purpose_is_not_reported_as_one_to_disable() {
+    for kept in [None, Some(KeepReason::Unconfirmed), Some(KeepReason::NewValueRefused)] {
+        let (mut machine, id) = in_overlap(Level::SIXTH, OverlapEndAction::Retire, false);
+        watch_for(&mut machine, id, Span(2 * OVERLAP.0), &idle());
+        let failure = StepFailure { kept, ..StepFailure::new(FailureClass::RejectedByTarget, "no".into()) };
+        let outcome = StepOutcome::Failed { failure, retry_after: Span(0) };
+        machine.attempt(Job::Rotation(id), Step::Retire, outcome);
+        let raised = |machine: &Machine| {
+            [Kind::RotationFailing, Kind::EndOutstanding, Kind::LoginRefused]
+                .map(|kind| !findings(machine, kind).is_empty())
+        };
+        assert_eq!(raised(&machine), [true, kept.is_none(), kept == Some(KeepReason::NewValueRefused)]);
+        machine.perform(id, &[Step::Retire]);
+        assert_eq!(raised(&machine), [false; 3]);
+    }
+}
+
+#[test]
 fn the_failure_of_a_store_is_not_attributed_to_the_target() {
     for (is_at_store, place, group) in
         [(true, " at store `kv`", "store/kv/"), (false, ": retryable", "target/")]
     {
         let (mut machine, id) = in_overlap(Level::SIXTH, OverlapEndAction::Retire, false);
         watch_for(&mut machine, id, Span(2 * OVERLAP.0), &idle());
-        let failure =
-            StepFailure { class: FailureClass::Retryable, message: "it is down".into(), is_at_store };
+        let failure = StepFailure {
+            class: FailureClass::Retryable,
+            message: "it is down".into(),
+            is_at_store,
+            kept: None,
+        };
         machine.attempt(
             Job::Rotation(id),
             Step::Retire,

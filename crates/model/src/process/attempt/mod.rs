@@ -193,13 +193,25 @@ pub struct StepFailure {
     /// Whether the step has failed at a store, with no request to the target outstanding.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub is_at_store: bool,
+    /// Set if a check has stopped the step before it changed the target, in order to keep the old value working.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub kept: Option<KeepReason>,
+}
+
+/// Why a rotation does not end its old value yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KeepReason {
+    /// The target refuses the new value.
+    NewValueRefused,
+    /// It is not confirmed that applications can do without the old value.
+    Unconfirmed,
 }
 
 impl StepFailure {
     /// A failure that is not known to be a store's.
     #[must_use]
     pub const fn new(class: FailureClass, message: String) -> Self {
-        Self { class, message: Note::Text(message), is_at_store: false }
+        Self { class, message: Note::Text(message), is_at_store: false, kept: None }
     }
 }
 

@@ -24,9 +24,10 @@ impl StepOutcome {
             Self::InUse { by, retry_after, .. } if level < Level::SIXTH => {
                 Self::InUse { by, retry_after, new_use: None }
             }
-            Self::Failed { failure, retry_after } if level < Level::SIXTH => {
-                Self::Failed { failure: StepFailure { is_at_store: false, ..failure }, retry_after }
-            }
+            Self::Failed { failure, retry_after } if level < Level::SIXTH => Self::Failed {
+                failure: StepFailure { is_at_store: false, kept: None, ..failure },
+                retry_after,
+            },
             Self::Prepared { .. }
             | Self::Done { .. }
             | Self::Failed { .. }

@@ -147,6 +147,8 @@ impl State {
         {
             let name = &gate.name;
             format!("check that requests through gate `{name}` succeed, as it tests no HTTP key; then {text}")
+        } else if step == Step::Retire && self.may_delay_retirement(rotation) {
+            format!("check that the new value still works, because Revolve cannot test it; then {text}")
         } else {
             text.to_owned()
         };

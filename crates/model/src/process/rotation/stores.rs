@@ -13,7 +13,7 @@ use crate::{
     level::Level,
     name::{CredentialName, RotationId},
     note::{Note, NoteCode, note},
-    process::attempt::{FailureClass, Job, Step, StepFailure, StepOutcome},
+    process::attempt::{FailureClass, Job, KeepReason, Step, StepFailure, StepOutcome},
     resource::{credential::SecretPlacement, schedule::OverlapEndAction},
     time::Time,
 };
@@ -100,14 +100,22 @@ impl State {
     /// Whether the step has to confirm that the target accepts the current version before the old one may end.
     #[must_use]
     pub fn must_confirm_survivor(&self, rotation: &Rotation) -> bool {
-        let current = self.credentials().get(&rotation.credential).and_then(|it| it.current);
+        let Some(credential) = self.credentials().get(&rotation.credential) else { return false };
         matches!(rotation.stage, RotationStage::Drain | RotationStage::Retire)
             && rotation.reverting.is_none()
-            && self.can_watch(rotation)
+            && rotation.ring.is_none()
+            && credential.strategy.has_overlap()
+            && self.targets().get(&credential.target).is_some_and(|target| !target.is_manual())
             && self.may_delay_retirement(rotation)
             && !self.is_observing()
             && self.replacement_doubt(&rotation.credential).is_none()
-            && current.is_some_and(|it| !self.is_held(&rotation.credential, it))
+            && credential.current.is_some_and(|it| !self.is_held(&rotation.credential, it))
+    }
+
+    /// Why the rotation's last attempt has kept the old value on purpose, if it may still be kept.
+    pub(crate) fn reason_to_keep_old_value(&self, rotation: &Rotation) -> Option<KeepReason> {
+        let reason = rotation.progress.retry.last_failure.as_ref()?.kept?;
+        self.may_delay_retirement(rotation).then_some(reason)
     }
 
     /// Whether an old certificate or root may stay while clients would fail without it.
@@ -121,7 +129,7 @@ impl State {
     }
 
     /// Nothing delays the end of a value that is revoked, exposed or expired, or a renewal that is needed now.
-    fn may_delay_retirement(&self, rotation: &Rotation) -> bool {
+    pub(crate) fn may_delay_retirement(&self, rotation: &Rotation) -> bool {
         if self.level() < Level::SIXTH {
             return false;
         }
@@ -158,21 +166,21 @@ impl State {
         self.write_rotation(rotation);
     }
 
-    /// Whether the step failed at a store, so that the target is unaffected. This is never assumed for a key ring, because
-    /// a late write to a store would make verifiers trust a revoked key again.
-    fn is_store_failure(&self, rotation: &Rotation, outcome: &StepOutcome) -> bool {
+    /// Whether the step failed at a store or in a check, so that the target is unaffected. This is never assumed for a key
+    /// ring, because a late write to a store would make verifiers trust a revoked key again.
+    fn has_spared_target(&self, rotation: &Rotation, outcome: &StepOutcome) -> bool {
         if self.level() < Level::SIXTH {
             return false;
         }
         let StepOutcome::Failed { failure, .. } = outcome else { return false };
-        rotation.ring.is_none() && failure.is_at_store
+        rotation.ring.is_none() && (failure.is_at_store || failure.kept.is_some())
     }
 
     /// Updates `target_settled_by` after an uncertain outcome. Must be called before `outcome` changes the retry state.
     pub(super) fn track_target_doubt(&self, rotation: &mut Rotation, outcome: &StepOutcome) {
         if outcome.is_uncertain() {
             let before = rotation.readers.target_settled_by.unwrap_or(rotation.progress.retry.settled_by);
-            rotation.readers.target_settled_by = self.is_store_failure(rotation, outcome).then_some(before);
+            rotation.readers.target_settled_by = self.has_spared_target(rotation, outcome).then_some(before);
         }
     }
 
@@ -180,7 +188,7 @@ impl State {
     pub(in crate::process) fn must_await_deadline(&self, job: Job, outcome: &StepOutcome) -> bool {
         let Job::Rotation(id) = job else { return outcome.is_uncertain() };
         let retiring = self.rotations().get(&id).filter(|it| it.stage == RotationStage::Retire);
-        outcome.is_uncertain() && !retiring.is_some_and(|it| self.is_store_failure(it, outcome))
+        outcome.is_uncertain() && !retiring.is_some_and(|it| self.has_spared_target(it, outcome))
     }
 
     pub(super) fn record_store_change(&mut self, mut rotation: Rotation, change: &str) {
@@ -213,7 +221,8 @@ impl State {
         }
         if rotation.readers.store_repairs.is_multiple_of(MAX_REPAIRS) {
             let message = note!(OtherWriterPersists, repairs).stored_at(self.level());
-            let failure = StepFailure { class: FailureClass::Permanent, message, is_at_store: false };
+            let failure =
+                StepFailure { class: FailureClass::Permanent, message, is_at_store: false, kept: None };
             rotation.progress.retry.last_failure = Some(failure);
             next = RotationStage::Quarantined;
         }

@@ -10,6 +10,7 @@ use provider_sdk::{
 };
 use types::{
     observation::OTHER_NAMES_PLACE,
+    strategy::Strategy,
     time::{Span, Time},
 };
 
@@ -134,6 +135,17 @@ impl AccountControl for LdapProvider {
 
 #[async_trait]
 impl Inspector for LdapProvider {
+    async fn find_lost_rights(&self, _: &Strategy, old: &Login, new: &Login) -> Result<Vec<String>, Fault> {
+        if old.principal == new.principal {
+            return Ok(Vec::new());
+        }
+        let (old, new) = (self.account_dn(&old.principal)?, self.account_dn(&new.principal)?);
+        let mut session = self.failover().await.next_session().await?;
+        let had = groups::groups_of(&mut session, self.settings().directory, &old).await?;
+        let has = groups::groups_of(&mut session, self.settings().directory, &new).await?;
+        Ok(had.difference(&has).map(|group| format!("`{new}` is not in `{}`", group.dn)).collect())
+    }
+
     async fn test_access(&self, _: &str) -> Result<bool, Fault> {
         provider_sdk::Provider::check(self, provider_sdk::Requirements::default()).await.map(|_| true)
     }

@@ -5,9 +5,9 @@ use std::{collections::BTreeSet, time::Duration};
 use async_trait::async_trait;
 use futures::future::join_all;
 use provider_sdk::{
-    AccountControl, ClosedSessions, Fault, Inspector, InstallRequest, Login, Password, PlaceKind,
-    PreflightIssue, Probe, Provider, Requirements, RetireRequest, TargetPlace, Topology, Verification,
-    provider::verify, target::protect_admin, values::ValueSettings,
+    AccountControl, ClosedSessions, Fault, Inspector, InstallRequest, IssueSeverity, Login, Password,
+    PlaceKind, PreflightIssue, Probe, Provider, Requirements, RetireRequest, TargetPlace, Topology,
+    Verification, provider::verify, target::protect_admin, values::ValueSettings,
 };
 use tokio::time::{Instant, sleep};
 use types::{observation::FailureClass, strategy::Strategy, target::SecretPolicy};
@@ -169,6 +169,12 @@ impl AccountControl for ScramProvider {
 
 #[async_trait]
 impl Inspector for ScramProvider {
+    async fn find_lost_rights(&self, _: &Strategy, old: &Login, new: &Login) -> Result<Vec<String>, Fault> {
+        let mut issues = self.0.check_users(&[old.principal.as_str(), new.principal.as_str()]).await?;
+        issues.retain(|issue| issue.severity > IssueSeverity::Notice);
+        Ok(issues.into_iter().map(|issue| issue.message).collect())
+    }
+
     async fn test_access(&self, _: &str) -> Result<bool, Fault> {
         self.0.check_users(&[]).await.map(|_| true)
     }

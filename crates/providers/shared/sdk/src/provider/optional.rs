@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use types::{
     observation::TargetSession,
     permissions::LeasePermissions,
+    strategy::Strategy,
     time::Time,
     usage::{AccessRight, GateEvidence, ObservedUsage},
 };
@@ -126,6 +127,17 @@ pub trait Inspector: Send + Sync {
     /// Describes what a value may do, if that is a property of the value. Returns `None` if the target does not have it.
     async fn describe_rights(&self, _login: &Login) -> Result<Option<KeyRights>, Fault> {
         Ok(None)
+    }
+
+    /// Describes what `old` may do and `new` may not, while both are enabled. This is for kinds whose rights belong to
+    /// alternating users, or differ from place to place. It does not log in with either value.
+    async fn find_lost_rights(
+        &self,
+        _strategy: &Strategy,
+        _old: &Login,
+        _new: &Login,
+    ) -> Result<Vec<String>, Fault> {
+        Ok(Vec::new())
     }
 
     /// Sends a cheap request with the administrative login, and returns `false` if the target has no such request.
