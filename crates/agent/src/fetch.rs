@@ -31,9 +31,20 @@ pub fn explain_token_error(error: AgentError, consumer: Option<&str>) -> AgentEr
     error
 }
 
-pub async fn fetch_value(client: &Client, credential: &str, limit: Duration) -> FetchResult {
-    let request = GetSecretRequest { credential: credential.to_owned() };
-    match timeout(limit, client.get_secret(request)).await {
+/// With `starting_instance`, the value may be the replaced one, if the rollout of its successor has halted.
+pub async fn fetch_value(
+    client: &Client,
+    credential: &str,
+    starting_instance: Option<&str>,
+    limit: Duration,
+) -> FetchResult {
+    let request = async {
+        match starting_instance {
+            Some(instance) => client.get_secret_to_start(instance, credential).await,
+            None => client.get_secret(GetSecretRequest { credential: credential.to_owned() }).await,
+        }
+    };
+    match timeout(limit, request).await {
         Ok(Ok(response)) => FetchResult::Value(CredentialValue::new(credential, response)),
         Ok(Err(Error::Refused(refusal))) if refusal.code == "no_secret" => FetchResult::NoValidVersion,
         Ok(Err(error)) => FetchResult::Failed(error),

@@ -340,6 +340,10 @@ impl<H: ValueSink> FeedFollower<H> {
                 pending.retry_at = Some(Instant::now() + REPORT_INTERVAL);
                 return Ok(());
             }
+            InstallOutcome::InUse if pending.has_started_behind() => {
+                (pending.awaits_restart, pending.retry_at) = (true, Some(Instant::now() + REPORT_INTERVAL));
+                return Ok(());
+            }
             InstallOutcome::InUse => {
                 let grace = self.acknowledgement_delay(name, pending);
                 if !grace.is_zero() {
@@ -352,7 +356,7 @@ impl<H: ValueSink> FeedFollower<H> {
                 tracing::error!(credential = name, "the new value is not in use: {detail}");
                 pending.failure = Some(detail.clone());
                 self.unblock_replacement(client, name, pending).await?;
-                if pending.acknowledged_failure.as_ref() == Some(&detail) {
+                if pending.has_started_behind() || pending.acknowledged_failure.as_ref() == Some(&detail) {
                     pending.schedule_retry();
                     return Ok(());
                 }

@@ -40,6 +40,8 @@ pub struct PendingWork {
     pub is_ring_current: bool,
     /// Whether the cluster has refused the restart that a new value needs.
     pub awaits_restart: bool,
+    /// The version that was fetched for the application's start, if the cluster chose one that is older than `current`.
+    pub start_version: Option<u32>,
     /// The versions that some instance may be using, or `None` before the first update. An acknowledgement does not reset it.
     pub live_versions: Option<BTreeSet<u32>>,
     /// Whether the last event has not been processed yet.
@@ -153,6 +155,11 @@ impl PendingWork {
     /// Whether a version other than the `installed` one may work, which an acknowledgement could end.
     pub fn has_other_live_version(&self, installed: Option<u32>) -> bool {
         self.live_versions.as_ref().is_none_or(|live| live.iter().any(|version| Some(*version) != installed))
+    }
+
+    /// Whether the application has started with a replaced version, so that it says nothing about the current one.
+    pub fn has_started_behind(&self) -> bool {
+        self.start_version.is_some_and(|version| Some(version) < self.current)
     }
 
     /// Whether there is nothing to do until the next event or retry.

@@ -59,6 +59,9 @@ pub const INSTANCE: &str = "revolve-instance";
 pub const INSTANCE_CREDENTIALS: &str = "revolve-instance-credentials";
 /// The gRPC metadata key of a watch with which an instance that reports its state identifies its program.
 pub const INSTANCE_PROGRAM: &str = "revolve-instance-program";
+/// The gRPC metadata key with which an instance that has no value yet names itself when it reads a secret. It may then
+/// get the replaced version.
+pub const STARTING_INSTANCE: &str = "revolve-starting-instance";
 /// The gRPC metadata key and HTTP header with which a client states that it supports key rings.
 pub const KEY_RINGS: &str = "revolve-key-rings";
 /// The header with which a poll or a gRPC stream of the feed also extends the reader's token.

@@ -9,9 +9,38 @@ use prost::Message;
 use tonic::{Request, Response, Status, Streaming, client::Grpc, codec::Codec, transport::Channel};
 use tonic_prost::ProstCodec;
 
-use crate::{Client, Error, connection::Effect};
+use crate::{
+    Client, Error,
+    connection::{Effect, instance_metadata},
+    proto::{GetSecretRequest, GetSecretResponse},
+};
 
 impl Client {
+    /// Reads a secret for an instance that has no value yet, and that reports its state with [`Client::report_state`].
+    ///
+    /// During a halted rollout, the result may be the replaced version. The instance must then not acknowledge the
+    /// rotation, and has to ask for a restart as if it had been running with that version.
+    ///
+    /// # Errors
+    /// As [`Client::get_secret`].
+    pub async fn get_secret_to_start(
+        &self,
+        instance: &str,
+        credential: &str,
+    ) -> Result<GetSecretResponse, Error> {
+        let instance = instance_metadata(instance)?;
+        let request = Bytes::from(GetSecretRequest { credential: credential.to_owned() }.encode_to_vec());
+        let response = self.call(Effect::Read, request, move |channel, mut request: Request<Bytes>| {
+            if let Some(instance) = &instance {
+                request.metadata_mut().insert(api::STARTING_INSTANCE, instance.clone());
+            }
+            let path = PathAndQuery::from_static("/revolve.v1.AdminService/GetSecret");
+            async move { ready_client(channel).await?.unary(request, path, BytesCodec).await }.boxed()
+        });
+        let response: Bytes = response.await?;
+        GetSecretResponse::decode(response).map_err(|error| Error::Failed { message: error.to_string() })
+    }
+
     /// Calls the method at `path`, such as `/revolve.v1.AdminService/GetSecret`.
     pub(crate) fn rpc<R: RpcResponse<Shape>, Shape>(
         &self,

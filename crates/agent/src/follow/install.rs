@@ -248,7 +248,22 @@ impl<H: ValueSink> FeedFollower<H> {
         if let Some(value) = pending.failed_value.take() {
             return Ok(FetchResult::Value(value));
         }
-        match fetch_value(client, name, limit).await {
+        // Only an instance that knows the current version can tell that it has got an older one.
+        let is_starting =
+            self.is_known_instance() && self.sink.installed(name).is_none() && pending.current.is_some();
+        let fetched =
+            fetch_value(client, name, is_starting.then_some(self.options.instance.as_str()), limit).await;
+        if let FetchResult::Value(value) = &fetched {
+            let is_behind = is_starting && value.ring().is_none() && Some(value.version) < pending.current;
+            pending.start_version = is_behind.then_some(value.version);
+            if is_behind {
+                tracing::warn!(
+                    credential = name,
+                    "the rollout has halted, so starting with the previous version"
+                );
+            }
+        }
+        match fetched {
             FetchResult::Failed(error) if !error.is_transient() && !self.sink.is_serving() => Err(error),
             fetched @ (FetchResult::Value(_) | FetchResult::NoValidVersion | FetchResult::Failed(_)) => {
                 Ok(fetched)

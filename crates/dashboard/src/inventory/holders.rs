@@ -64,7 +64,15 @@ pub(super) fn find_holders<'a>(
     let open = credential.rotation.and_then(|id| state.rotations().get(&id));
     let halting = open.into_iter().flat_map(|rotation| state.halting_instances(rotation, now));
     let failed_instances = halting
-        .filter(|it| !matches!(it.cause, HaltCause::Gone(_) | HaltCause::Disconnected | HaltCause::Unseen))
+        .filter(|it| {
+            !matches!(
+                it.cause,
+                HaltCause::Gone(_)
+                    | HaltCause::Disconnected
+                    | HaltCause::Unseen
+                    | HaltCause::NewLoginFailed(_)
+            )
+        })
         .map(|instance| (instance.consumer.name.as_str(), instance.name))
         .collect();
     let announcements = find_announcements(state, credential, rotations);

@@ -61,7 +61,9 @@ fn render_wait(state: &State, consumer: &Consumer, rotation: &Rotation, now: Tim
             p { "It waits for this application to connect. Start it with " code { "revolve exec" } ", the agent or a client library." }
         } @else if !halting.is_empty() {
             @for instance in halting.iter().take(MAX_DETAIL_ROWS) { p { (render_halt(instance)) } }
-            p { "No other instance restarts until that instance or its replacement serves." }
+            @if !halting.iter().all(|it| matches!(it.cause, HaltCause::NewLoginFailed(_))) {
+                p { "No other instance restarts until that instance or its replacement serves." }
+            }
         } @else if !awaited.running.is_empty() {
             p {
                 "It waits for these instances to switch:"
@@ -87,6 +89,7 @@ fn render_halt(instance: &HaltingInstance<'_>) -> Markup {
             HaltCause::Gone(_) => "has stopped or lost its connection.",
             HaltCause::Disconnected => "has lost its connection, and may still use the old secret.",
             HaltCause::Missing => "runs fewer instances than it declares.",
+            HaltCause::NewLoginFailed(_) => "would get a secret that has not passed its last test.",
             HaltCause::Unseen => "has no check, and has not been seen to use the new secret.",
         }
     }

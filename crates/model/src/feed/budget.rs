@@ -105,7 +105,7 @@ pub struct StateReport {
 /// does not apply to those that have ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ValueCondition {
-    /// It works, and the target has yet to show that its successor works for the replicas that have switched.
+    /// It works, and the target has yet to show that its successor does, by a test login or by a replica's session.
     SuccessorUnseen,
     Working,
     /// It works, but its rotation was aborted, so the restart leads back to a value that has worked before.

@@ -9,7 +9,7 @@
 //! Running instances are tracked from feature level 4 on. For waived events, only receipts count.
 //! [The restart budget](super::budget) decides whether an instance may expire.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -54,6 +54,9 @@ pub struct RunningInstance {
     /// Whether its program listens on a socket. A new replica of that program then has to do so before it serves.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub listens: bool,
+    /// The events of open rotations that it has acknowledged without a check.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub unchecked_revisions: BTreeSet<u64>,
 }
 
 impl RunningInstance {

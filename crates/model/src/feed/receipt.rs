@@ -274,8 +274,31 @@ impl State {
             Receipt::Received | Receipt::Enforced | Receipt::Failed { .. } => {
                 self.apply_receipt(consumer, ack, instance, announced)?;
                 self.infer_state_from_receipt(&ack.consumer, instance, &ack.receipt);
+                self.record_unchecked_revisions(ack, instance, announced);
                 Ok(())
             }
+        }
+    }
+
+    fn record_unchecked_revisions(
+        &mut self,
+        ack: &ConsumerAck,
+        instance: &str,
+        announced: &[(u64, CredentialName, TargetName)],
+    ) {
+        if !self.has_restart_budget() || ack.receipt != Receipt::Enforced {
+            return;
+        }
+        let key = (ack.consumer.clone(), instance.to_owned());
+        let Some(row) = self.instances().get(&key).filter(|row| row.status.program != 0) else { return };
+        let is_unchecked = |revision: &u64| {
+            let is_covered = ack.ranges.iter().any(|(first, last)| (first..=last).contains(&revision));
+            if is_covered { ack.basis.is_weak() } else { row.unchecked_revisions.contains(revision) }
+        };
+        let unchecked =
+            BTreeSet::from_iter(announced.iter().map(|(revision, ..)| *revision).filter(is_unchecked));
+        if unchecked != row.unchecked_revisions {
+            self.feed.instances.update(&key, |row| row.unchecked_revisions = unchecked);
         }
     }
 

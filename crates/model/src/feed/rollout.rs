@@ -4,6 +4,7 @@
 mod adapter;
 pub mod commands;
 mod reused_names;
+mod start;
 
 use super::{
     budget::{FleetRole, InstanceConnection, InstanceFleet, InstanceState, InstanceStatus, ValueCondition},
@@ -54,6 +55,8 @@ pub enum HaltCause<'a> {
     Missing,
     /// It has switched without a check, and the target has shown no session with the new version.
     Unseen,
+    /// It waits for a turn, and the new login has not passed its last test. The text says why.
+    NewLoginFailed(&'a str),
 }
 
 impl State {
@@ -71,7 +74,7 @@ impl State {
                 .any(|(_, it)| it.status.is_waiting && !it.status.is_gone(self.now()))
     }
 
-    /// The instances of required consumers that keep a rotation's new version from being rolled out.
+    /// The instances that keep a rotation's new version from being rolled out.
     #[must_use]
     pub fn halting_instances<'a>(&'a self, rotation: &'a Rotation, now: Time) -> Vec<HaltingInstance<'a>> {
         if !self.has_restart_budget() {
@@ -81,7 +84,13 @@ impl State {
         if !self.is_overlapping(rotation) {
             return halting;
         }
-        for consumer in self.awaited_consumers(rotation) {
+        let mut consumers = Vec::from_iter(self.awaited_consumers(rotation));
+        for optional in self.halted_optional_consumers(rotation) {
+            if consumers.iter().all(|it| it.name != optional.name) {
+                consumers.push(optional);
+            }
+        }
+        for consumer in consumers {
             let Some(revision) = self.awaited_revision(rotation, consumer) else { continue };
             let failures = || consumer.failures().filter(|(_, failure)| failure.revision == revision);
             halting.extend(failures().map(|(name, failure)| HaltingInstance {
@@ -101,9 +110,13 @@ impl State {
             let unavailable = self.unavailable_instances(consumer, &awaited, rotation.last_entry_at(), now);
             halting
                 .extend(unavailable.into_iter().filter(|it| failures().all(|(failed, _)| failed != it.name)));
-            if halting.iter().all(|it| it.consumer.name != consumer.name)
-                && let Some((name, since)) = self.overdue_replica(rotation, &consumer.name, now)
-            {
+            if halting.iter().any(|it| it.consumer.name == consumer.name) {
+                continue;
+            }
+            if let Some((since, reason)) = self.test_that_halts(rotation, &consumer.name) {
+                let cause = HaltCause::NewLoginFailed(reason);
+                halting.push(HaltingInstance { consumer, name: "", since, cause });
+            } else if let Some((name, since)) = self.overdue_replica(rotation, &consumer.name, now) {
                 halting.push(HaltingInstance { consumer, name, since, cause: HaltCause::Unseen });
             }
         }
@@ -164,15 +177,22 @@ impl State {
     /// Whether a halted rollout keeps instances of an optional consumer on the version that the rotation would retire.
     /// If that has extended the overlap, it stays true until they have had their turns.
     pub(crate) fn keeps_optional_instances_waiting(&self, rotation: &Rotation) -> bool {
+        !self.halted_optional_consumers(rotation).is_empty()
+    }
+
+    fn halted_optional_consumers(&self, rotation: &Rotation) -> Vec<&Consumer> {
         let now = self.now();
         let is_halted = |consumer: &Consumer| {
             rotation.published_revision.is_some_and(|revision| consumer.has_failed_instance(revision))
                 || !self.unavailable_instances(consumer, &[], now, now).is_empty()
+                || self.test_that_halts(rotation, &consumer.name).is_some()
+                || self.is_waiting_for_session(rotation, &consumer.name)
                 || (rotation.is_past_deadline() && self.fleet_of(consumer, now).has_waiting_instance())
         };
         self.consumers()
             .values()
-            .any(|it| !it.required && self.holds_retiring_version(it, rotation) && is_halted(it))
+            .filter(|it| !it.required && self.holds_retiring_version(it, rotation) && is_halted(it))
+            .collect()
     }
 
     /// Whether the rotation waits for consumers while the old version works.

@@ -186,6 +186,15 @@ pub(super) fn describe_instance(consumer: &Consumer, instance: &str) -> String {
     }
 }
 
+fn describe_failed_login(consumer: &Consumer, reason: &str, alternative: &str) -> String {
+    format!(
+        "No instance of consumer `{}` is restarted, because the new login has not passed its last test. Fix the \
+         cause. Revolve repeats the test, and `revolve credential check` does so at once.{alternative}{}",
+        consumer.name,
+        quote("The test login found", &sanitize_line(reason))
+    )
+}
+
 /// `alternative` is empty, or a sentence with its leading space that says when the finding's next step applies.
 fn describe_halt(halting: HaltingInstance<'_>, alternative: &str) -> String {
     let timeout = format!("has not come back within {} of its restart", describe_span(caps::TURN_TIMEOUT));
@@ -198,6 +207,9 @@ fn describe_halt(halting: HaltingInstance<'_>, alternative: &str) -> String {
         HaltCause::Gone(problem) => ("has stopped", problem),
         HaltCause::Disconnected => ("has lost its connection, and may still use the old login", ""),
         HaltCause::Missing => ("has fewer running instances than it declares", ""),
+        HaltCause::NewLoginFailed(reason) => {
+            return describe_failed_login(halting.consumer, reason, alternative);
+        }
         HaltCause::Unseen => {
             ("has restarted without a check, and the target shows no session with the new login", "")
         }
@@ -210,7 +222,10 @@ fn describe_halt(halting: HaltingInstance<'_>, alternative: &str) -> String {
     } else {
         "get it running again or start a replacement"
     };
-    let warning = if matches!(halting.cause, HaltCause::Failed(_) | HaltCause::Overdue | HaltCause::Down(_)) {
+    let warning = if matches!(halting.cause, HaltCause::Failed(_)) {
+        " Only `revolve exec` and the agent can start another instance with the old version. With any other client, \
+         do not restart one that still works."
+    } else if matches!(halting.cause, HaltCause::Overdue | HaltCause::Down(_)) {
         " Any instance that starts gets the new version, so do not restart one that still works."
     } else {
         ""

@@ -108,6 +108,8 @@ note_codes! {
     Acknowledged "{consumer}: {basis}",
     GraceElapsed "its grace period passed, but nothing checked that it uses the new value",
     ProcessAlive "it is running, but nothing checked that it uses the new value",
+    UncheckedReplicas "replicas restart without a check, so it is not confirmed that they can use the new value; \
+        a session at the target may be another client's",
     PortListening "it listens on its ports again",
     CheckUnstated "it did not report how it checked the switch",
     CheckPassed "its check passed",

@@ -60,6 +60,8 @@ pub struct ApiCall {
     pub address: String,
     /// Whether the client declares that it installs a key ring before it acknowledges an event.
     pub(crate) supports_key_rings: bool,
+    /// See [`api::STARTING_INSTANCE`].
+    pub(crate) starting_instance: Option<String>,
     request_id: String,
     /// The idempotency key; empty if there is none.
     idempotency_key: String,
@@ -87,6 +89,10 @@ impl ApiCall {
             certificate: extensions.get().cloned(),
             address: address.map(|ClientAddress(address)| address.to_string()).unwrap_or_default(),
             supports_key_rings: metadata.get(api::KEY_RINGS).is_some_and(|value| value == "1"),
+            starting_instance: metadata
+                .get(api::STARTING_INSTANCE)
+                .and_then(|it| it.to_str().ok())
+                .map(str::to_owned),
             request_id,
             idempotency_key: key
                 .map(|key| String::from_utf8_lossy(key.as_bytes()).into_owned())
@@ -105,6 +111,7 @@ impl ApiCall {
             certificate: None,
             address,
             supports_key_rings: false,
+            starting_instance: None,
             request_id: self.request_id.clone(),
             idempotency_key: String::new(),
             action: self.action,

@@ -19,7 +19,11 @@ use crate::{
     },
     name::ConsumerName,
     outcome::{CommandEffect, CommandOutcome},
-    resource::{consumer::Consumer, credential::Credential},
+    resource::{
+        consumer::Consumer,
+        credential::{Credential, Version},
+    },
+    time::Time,
 };
 
 impl State {
@@ -46,6 +50,29 @@ impl State {
         let before = fleet.instances[index];
         request_turn(&mut fleet, index, condition);
         if fleet.instances[index] == before { SwitchPermission::Later } else { SwitchPermission::WithTurn }
+    }
+
+    /// The new versions that have to be tested before [`TakeTurn`] is proposed, because it may earn a restart with them.
+    #[must_use]
+    pub fn logins_to_test_before_turn(&self, turn: &TakeTurn, now: Time) -> Vec<&Version> {
+        let instance = turn.instance.as_str();
+        let Some(consumer) = self.consumers().get(&turn.consumer) else { return Vec::new() };
+        if !self.has_restart_budget() {
+            return Vec::new();
+        }
+        let condition = self.condition_of_old_values(consumer, instance, turn.revision);
+        let mut fleet = self.fleet_of(consumer, self.now());
+        let index = self.instances_of(&consumer.name).position(|(name, _)| name == instance);
+        if condition > ValueCondition::Working || index.is_some_and(|it| fleet.instances[it].may_restart()) {
+            return Vec::new();
+        }
+        let is_turn_free = index.is_none_or(|index| {
+            request_turn(&mut fleet, index, condition);
+            fleet.instances[index].may_restart()
+        });
+        self.credentials_awaiting_receipt(consumer, instance)
+            .filter_map(|it| self.new_login_to_test(&it.name, (&consumer.name, instance), is_turn_free, now))
+            .collect()
     }
 
     pub(in crate::feed) fn take_turn_from_budget(
@@ -164,6 +191,10 @@ impl State {
                 .unwrap_or(ValueCondition::Ended)
         };
         let worst = self.credentials_awaiting_receipt(consumer, instance).map(condition).max();
+        let mut awaiting = self.credentials_awaiting_receipt(consumer, instance);
+        if worst == Some(ValueCondition::Working) && awaiting.any(|it| self.has_failed_new_login(&it.name)) {
+            return ValueCondition::SuccessorUnseen;
+        }
         worst
             .or_else(|| Some(condition(self.version_in_event(revision)?.0)))
             .unwrap_or(ValueCondition::Working)

@@ -18,6 +18,8 @@ use crate::{
     name::{ConsumerName, CredentialName},
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
+    resource::credential::Version,
+    time::Time,
 };
 
 /// An instance has opened a stream of the feed.
@@ -156,11 +158,41 @@ impl ReportInstanceState {
         let worst = conditions.max().unwrap_or(ValueCondition::Working);
         if worst == ValueCondition::Working
             && self.report.wants_restart
-            && state.awaits_replica_session((&self.consumer, self.instance.as_str()), &self.versions)
+            && (state.awaits_replica_session((&self.consumer, self.instance.as_str()), &self.versions)
+                || self.outdated_credentials(state).any(|name| state.has_failed_new_login(name)))
         {
             return ValueCondition::SuccessorUnseen;
         }
         worst
+    }
+
+    /// The new versions that have to be tested before this report is proposed, because it may earn a restart with them.
+    #[must_use]
+    pub fn logins_to_test<'a>(&self, state: &'a State, now: Time) -> Vec<&'a Version> {
+        let condition = self.condition(state);
+        if !self.report.wants_restart || condition > ValueCondition::Working {
+            return Vec::new();
+        }
+        let index = state.instances_of(&self.consumer).position(|(name, _)| name == self.instance);
+        let Some((consumer, index)) = state.consumers().get(&self.consumer).zip(index) else {
+            return Vec::new();
+        };
+        let mut fleet = state.fleet_of(consumer, state.now());
+        if !fleet.accepts(index, self.report) {
+            return Vec::new();
+        }
+        fleet.report(index, self.report, condition);
+        let (key, is_turn_free) =
+            ((&self.consumer, self.instance.as_str()), fleet.instances[index].may_restart());
+        self.outdated_credentials(state)
+            .filter_map(|name| state.new_login_to_test(name, key, is_turn_free, now))
+            .collect()
+    }
+
+    fn outdated_credentials<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a CredentialName> {
+        self.versions.iter().filter_map(move |(name, number)| {
+            (state.credentials().get(name)?.current != Some(*number)).then_some(name)
+        })
     }
 
     fn copy_details_to(&self, row: &mut RunningInstance) {

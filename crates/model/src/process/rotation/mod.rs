@@ -19,6 +19,7 @@ pub(super) mod inherited;
 mod jobs;
 mod key_ring;
 pub mod manual;
+mod new_login;
 mod outcomes;
 pub(super) mod overlap;
 mod overtake;

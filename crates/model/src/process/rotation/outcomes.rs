@@ -61,6 +61,10 @@ impl State {
             self.check_candidate(&rotation, principal)?;
         }
         self.record_places(&mut rotation, outcome);
+        // The replicas of an optional consumer may still be waiting after every required consumer has acknowledged.
+        if !matches!(outcome, StepOutcome::Failed { .. } | StepOutcome::Unknown { .. }) {
+            self.advance_replica_search(&mut rotation, outcome);
+        }
         let event = self.prevent_giving_up(&rotation, self.rotation_event_for(&rotation, outcome));
         let (id, stage) = (rotation.id, rotation.stage);
         let Ok((mut next, mut completed)) =

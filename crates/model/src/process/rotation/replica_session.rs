@@ -5,6 +5,7 @@
 //! - While the old version is seen in use, the search goes on, because a restart could end the service that uses it.
 //! - If neither version is seen in use, a restart interrupts nothing that the target shows, and the search gives up.
 //! - Only replicas of the same program wait. Another program may be the one that opens the first session.
+//! - A session does not show which process has opened it, so the rotation's history says that the replicas are unconfirmed.
 //!
 //! This applies from feature level 6 on.
 
@@ -17,6 +18,7 @@ use crate::{
     State, caps,
     evidence::UseCheckResult,
     name::{ConsumerName, CredentialName, RotationId},
+    note::{NoteCode, note},
     process::attempt::StepOutcome,
     time::{Span, Time},
 };
@@ -82,22 +84,41 @@ impl State {
         Some((name, since.plus(HALTS_AFTER)))
     }
 
-    /// Starts the search as soon as a replica has switched without evidence.
+    /// Whether an instance of the consumer has been refused a turn because of the search.
+    pub(crate) fn is_waiting_for_session(&self, rotation: &Rotation, consumer: &ConsumerName) -> bool {
+        if !rotation.watch.replica_search.is_running() {
+            return false;
+        }
+        let unseen = self.unseen_replicas(rotation, consumer);
+        self.instances_of(consumer)
+            .any(|(_, row)| row.status.is_waiting && unseen.contains_key(&row.status.program))
+    }
+
+    /// Starts the search as soon as a replica has switched without evidence, and notes what the search cannot show.
     pub(super) fn start_replica_search(&mut self, id: RotationId) {
         let is_due = |rotation: &&Rotation| {
-            rotation.stage == RotationStage::Drain
+            self.has_restart_budget()
+                && rotation.stage == RotationStage::Drain
+                && rotation.ring.is_none()
                 && rotation.watch.replica_search == ReplicaSearch::NotStarted
-                && self.has_replica_behind_unseen_one(rotation)
-                && self.can_watch(rotation)
+                && self.has_replica_behind_unchecked_one(rotation)
                 && self.hold_on_new_version(rotation).is_none()
         };
-        let Some(mut rotation) = self.rotations().get(&id).filter(is_due).cloned() else { return };
-        rotation.watch.is_active = true;
-        rotation.watch.replica_search = ReplicaSearch::Running { since: self.now(), until: None };
-        if rotation.progress.retry.count == 0 {
-            rotation.progress.retry.not_before = self.now();
+        let Some(before) = self.rotations().get(&id).filter(is_due) else { return };
+        let mut rotation = before.clone();
+        if !rotation.history.iter().any(|entry| entry.note.has_code(NoteCode::UncheckedReplicas)) {
+            self.add_history_entry(&mut rotation, note!(UncheckedReplicas));
         }
-        self.write_rotation(rotation);
+        if self.can_watch(&rotation) && rotation.is_new_login_seen() != Some(true) {
+            rotation.watch.is_active = true;
+            rotation.watch.replica_search = ReplicaSearch::Running { since: self.now(), until: None };
+            if rotation.progress.retry.count == 0 {
+                rotation.progress.retry.not_before = self.now();
+            }
+        }
+        if rotation != *before {
+            self.write_rotation(rotation);
+        }
     }
 
     /// Advances the search after a successful check. Returns the pause before the next check, or `None` if no search
@@ -116,7 +137,8 @@ impl State {
         } else {
             until.unwrap_or(now)
         };
-        rotation.watch.replica_search = if !self.has_replica_behind_unseen_one(rotation) {
+        let is_seen = rotation.is_new_login_seen() == Some(true);
+        rotation.watch.replica_search = if is_seen || !self.has_replica_behind_unchecked_one(rotation) {
             // A replica that has exited may return with the new version, so the search has to be able to start again.
             ReplicaSearch::NotStarted
         } else if until <= now {
@@ -131,29 +153,45 @@ impl State {
         })
     }
 
-    fn has_replica_behind_unseen_one(&self, rotation: &Rotation) -> bool {
-        rotation.acknowledgements().any(|(consumer, ..)| {
-            let unseen = self.unseen_replicas(rotation, consumer);
-            !unseen.is_empty()
-                && self.instances_of(consumer).any(|(_, row)| {
-                    unseen.contains_key(&row.status.program)
-                        && row
-                            .versions
-                            .get(&rotation.credential)
-                            .is_some_and(|it| rotation.retiring.contains(it))
-                })
-        })
+    fn has_replica_behind_unchecked_one(&self, rotation: &Rotation) -> bool {
+        let Some(credential) = self.credentials().get(&rotation.credential) else { return false };
+        let consumers = self.consumers().values();
+        consumers.filter(|it| it.subscription.covers_credential(&credential.name, &credential.target)).any(
+            |consumer| {
+                let unchecked = self.unchecked_replicas(rotation, &consumer.name);
+                !unchecked.is_empty()
+                    && self.instances_of(&consumer.name).any(|(_, row)| {
+                        unchecked.contains_key(&row.status.program)
+                            && row
+                                .versions
+                                .get(&rotation.credential)
+                                .is_some_and(|it| rotation.retiring.contains(it))
+                    })
+            },
+        )
     }
 
     /// For each program of the consumer, an instance that has the new version without any evidence that it works.
     fn unseen_replicas<'a>(&'a self, rotation: &Rotation, consumer: &ConsumerName) -> BTreeMap<u32, &'a str> {
-        let is_weak = rotation.acknowledgements().any(|(name, basis, _)| name == consumer && basis.is_weak());
-        if !is_weak || rotation.reverting.is_some() || rotation.is_new_login_seen() == Some(true) {
+        if rotation.is_new_login_seen() == Some(true) {
+            return BTreeMap::new();
+        }
+        self.unchecked_replicas(rotation, consumer)
+    }
+
+    /// For each program of the consumer, an instance that has acknowledged the new version without a check.
+    fn unchecked_replicas<'a>(
+        &'a self,
+        rotation: &Rotation,
+        consumer: &ConsumerName,
+    ) -> BTreeMap<u32, &'a str> {
+        if rotation.reverting.is_some() {
             return BTreeMap::new();
         }
         self.instances_of(consumer)
             .filter(|(_, row)| {
-                row.versions.get(&rotation.credential).is_some_and(|it| Some(*it) == rotation.to)
+                rotation.published_revision.is_some_and(|it| row.unchecked_revisions.contains(&it))
+                    && row.versions.get(&rotation.credential).is_some_and(|it| Some(*it) == rotation.to)
             })
             .map(|(name, row)| (row.status.program, name))
             .collect()

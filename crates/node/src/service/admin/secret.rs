@@ -40,7 +40,10 @@ pub(crate) async fn get_secret(
     if state.has_key_ring(credential) {
         return key_ring::read_ring(call, &state, credential).await;
     }
-    read_secret_version(call, &state, credential, readable_version(&state, &call.caller, credential)?).await
+    let current = readable_version(&state, &call.caller, credential)?;
+    let starting = call.caller.consumer.as_ref().zip(call.starting_instance.as_deref());
+    let old = starting.and_then(|instance| state.old_version_to_start_with(instance, credential));
+    read_secret_version(call, &state, credential, old.unwrap_or(current)).await
 }
 
 pub(crate) async fn read_secret_version(

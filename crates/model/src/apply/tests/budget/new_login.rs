@@ -47,3 +47,77 @@ fn no_instance_restarts_onto_a_login_that_has_not_passed_its_last_test() {
         assert!(released.may_switch("a"));
     }
 }
+
+impl Rollout {
+    /// Whether a request for a turn would make the node test the new login, if it arrived `after` this span.
+    fn is_tested_for(&self, instance: &str, after: Span) -> bool {
+        let request = ReportInstanceState {
+            consumer: name("edge"),
+            instance: instance.into(),
+            report: StateReport {
+                sequence: self.status(instance).sequence,
+                state: Serving,
+                wants_restart: true,
+            },
+            versions: [(name("orders-db"), 1)].into(),
+            problem: String::new(),
+            listens: false,
+        };
+        let state = &self.machine.state;
+        !request.logins_to_test(state, state.now().plus(after)).is_empty()
+    }
+
+    /// Connects a new process, and returns the version that it starts with.
+    fn start_version(&mut self, instance: &str, program: u32) -> u32 {
+        let reader =
+            ReportInstance { consumer: name("edge"), instance: instance.into(), credentials: Vec::new() };
+        self.machine.ok(ConnectInstance { reader, connection: STREAM, program, replays_feed: true });
+        let old = self
+            .machine
+            .state
+            .old_version_to_start_with((&name("edge"), instance), &self.machine.credential());
+        old.map_or(2, |version| version.number)
+    }
+}
+
+#[test]
+fn the_new_login_is_tested_before_each_turn_and_again_after_a_pause() {
+    let mut rollout = Rollout::rotating(3, &["a", "b", "c"]);
+    assert!(rollout.is_tested_for("a", Span(0)) && rollout.may_restart("a"));
+    assert!(!rollout.is_tested_for("b", Span(0)), "no turn is free");
+    rollout.report("a", Serving, 2, false);
+    assert!(rollout.is_tested_for("b", Span(0)));
+    rollout.record_test(Liveness::Refused);
+    assert!(!rollout.may_restart("b") && !rollout.may_restart("c"));
+    let pause = caps::REFUSED_LOGIN_CHECK_INTERVAL;
+    assert!(!rollout.is_tested_for("b", Span(0)));
+    assert!(rollout.is_tested_for("b", pause) && !rollout.is_tested_for("c", pause));
+}
+
+#[test]
+fn an_instance_that_starts_during_a_halt_gets_the_version_that_works() {
+    // The instance that starts, and its version while `b` still runs and after `b` has crashed.
+    let cases =
+        [("a", WEB, [2, 1]), ("replacement", WEB, [2, 1]), ("b", WEB, [1, 1]), ("job", WORKER, [1, 1])];
+    for (instance, program, versions) in cases {
+        for (has_crashed, version) in [false, true].into_iter().zip(versions) {
+            let mut rollout = Rollout::rotating(2, &["a", "b"]);
+            rollout.fail("a");
+            rollout.report("a", Crashed, 2, false);
+            if has_crashed {
+                rollout.report("b", Crashed, 1, false);
+            }
+            assert_eq!(rollout.start_version(instance, program), version, "{instance} {has_crashed}");
+        }
+    }
+}
+
+#[test]
+fn the_old_version_is_handed_out_only_while_it_works_and_the_new_one_does_not() {
+    let mut rollout = Rollout::rotating(2, &["a", "b"]);
+    assert_eq!(rollout.start_version("c", WEB), 2);
+    rollout.record_test(Liveness::Refused);
+    assert_eq!(rollout.start_version("c", WEB), 1);
+    rollout.machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::KeyCompromise));
+    assert_eq!(rollout.start_version("c", WEB), 2);
+}

@@ -1,0 +1,83 @@
+//! Chooses the version for an instance that starts while a rollout is halted.
+//!
+//! - While the target refuses the new version, every instance starts with the old one.
+//! - The same applies after an instance has failed on the new version, unless a replica already serves with it.
+//! - The failed instance, or a replacement for it, tries the new version again, so that the halt can end. It does so only
+//!   if a replica keeps the service up meanwhile, or if it has no replicas.
+//!
+//! An instance that starts with the old version then asks for a turn like any other.
+
+use crate::{
+    State,
+    feed::{
+        budget::{FleetRole, InstanceState, ValueCondition},
+        instance::RunningInstance,
+    },
+    name::ConsumerName,
+    resource::{
+        consumer::Consumer,
+        credential::{Credential, Version},
+    },
+};
+
+impl State {
+    /// The replaced version, if an instance without a value should start with it instead of the current one.
+    #[must_use]
+    pub fn old_version_to_start_with(
+        &self,
+        (consumer, instance): (&ConsumerName, &str),
+        credential: &Credential,
+    ) -> Option<&Version> {
+        let rotation = self.rotations().get(&credential.rotation?)?;
+        let old = self.replaced_version_of(credential)?;
+        let can_wait = self.has_restart_budget()
+            && rotation.ring.is_none()
+            && rotation.reverting.is_none()
+            && credential.current > Some(old.number)
+            && self.condition_of(&credential.name, old.number) == ValueCondition::Working;
+        if !can_wait {
+            return None;
+        }
+        let consumer = self.consumers().get(consumer)?;
+        let must_wait = self.is_current_refused(credential)
+            || self.must_avoid_new_version((consumer, instance), credential, rotation.published_revision?);
+        must_wait.then_some(old)
+    }
+
+    fn must_avoid_new_version(
+        &self,
+        (consumer, instance): (&Consumer, &str),
+        credential: &Credential,
+        revision: u64,
+    ) -> bool {
+        let Some(own) = self.instances().get(&(consumer.name.clone(), instance.to_owned())) else {
+            return false;
+        };
+        let now = self.now();
+        let has_failed =
+            |name: &str| consumer.failures().any(|(failed, it)| failed == name && it.revision == revision);
+        let holds_new =
+            |row: &RunningInstance| row.versions.get(&credential.name).copied() == credential.current;
+        let replicas = Vec::from_iter(self.instances_of(&consumer.name).filter(|(name, row)| {
+            *name != instance
+                && row.status.program == own.status.program
+                && row.status.role != FleetRole::Dismissed
+        }));
+        if !consumer.has_failed_instance(revision)
+            || replicas.iter().any(|(_, row)| row.status.serves(now) && holds_new(row))
+        {
+            return false;
+        }
+        let is_replacement = own.status.role == FleetRole::Added
+            && replicas.iter().any(|(name, row)| has_failed(name) && row.status.is_gone(now));
+        let keeps_old_value = |row: &RunningInstance| {
+            row.versions.contains_key(&credential.name)
+                && !holds_new(row)
+                && !row.status.is_gone(now)
+                && row.status.state != InstanceState::Down
+        };
+        let may_fail = replicas.is_empty() || replicas.iter().any(|(_, row)| keeps_old_value(row));
+        let tries_again = may_fail && (has_failed(instance) || is_replacement);
+        !tries_again
+    }
+}

@@ -1,0 +1,102 @@
+//! The new login can stop working during its rollout, for example because someone deletes the key. So the node that is
+//! asked for a turn tests that login first, and records a failure as a login check.
+//!
+//! - While the last test has failed, no instance gives up an old value that works.
+//! - An inconclusive test counts as failed, unless the login could not be tested everywhere when it was verified.
+//! - A failed test is repeated while an instance waits. The pauses grow, because failed logins can lock an account.
+//!
+//! This applies from feature level 6 on.
+
+use super::{Rotation, RotationStage};
+use crate::{
+    State, caps,
+    name::{ConsumerName, CredentialName},
+    process::attempt::{Liveness, PlaceStatus},
+    resource::credential::Version,
+    time::{Span, Time},
+};
+
+const MIN_PAUSE: Span = Span::seconds(5);
+const MAX_PAUSE_WHILE_UNKNOWN: Span = Span::minutes(1);
+
+impl Version {
+    /// Whether its verification has succeeded at every place, so that an inconclusive test is a change for the worse.
+    #[must_use]
+    pub fn is_verified_everywhere(&self) -> bool {
+        self.places.iter().all(|place| place.found == PlaceStatus::Works)
+    }
+}
+
+impl State {
+    /// Whether the credential is being rolled out, and its new login has not passed its last test.
+    pub(crate) fn has_failed_new_login(&self, credential: &CredentialName) -> bool {
+        self.new_login_of(credential).is_some_and(|(_, new)| self.failed_test_of(new).is_some())
+    }
+
+    /// When the new login's last test failed, and why, if an instance of the consumer waits because of that.
+    pub(crate) fn test_that_halts(
+        &self,
+        rotation: &Rotation,
+        consumer: &ConsumerName,
+    ) -> Option<(Time, &str)> {
+        let (_, new) = self.new_login_of(&rotation.credential)?;
+        let (_, at, reason) = self.failed_test_of(new)?;
+        self.first_waiting_instance(consumer, new).map(|_| (at, reason))
+    }
+
+    /// The version to test before an instance's request for a turn is decided. `is_turn_free` says whether the restart
+    /// budget would grant it.
+    pub(crate) fn new_login_to_test(
+        &self,
+        credential: &CredentialName,
+        (consumer, instance): (&ConsumerName, &str),
+        is_turn_free: bool,
+        now: Time,
+    ) -> Option<&Version> {
+        let (rotation, new) = self.new_login_of(credential)?;
+        let Some((found, at, _)) = self.failed_test_of(new) else {
+            // A search could mistake the test login for an application.
+            let is_searching = rotation.watch.replica_search.is_running() || self.is_searching(rotation);
+            return (is_turn_free && !is_searching).then_some(new);
+        };
+        let longest = if found == Liveness::Unknown {
+            MAX_PAUSE_WHILE_UNKNOWN
+        } else {
+            caps::REFUSED_LOGIN_CHECK_INTERVAL
+        };
+        let pause = at.since(new.verified.unwrap_or(new.created)).clamp(MIN_PAUSE, longest);
+        (at.plus(pause) <= now && self.first_waiting_instance(consumer, new) == Some(instance)).then_some(new)
+    }
+
+    fn new_login_of(&self, credential: &CredentialName) -> Option<(&Rotation, &Version)> {
+        let rotation = self.open_rotation_of(credential)?;
+        let new = self.versions().get(&(credential.clone(), rotation.to?))?;
+        let is_rolling_out = matches!(rotation.stage, RotationStage::Drain | RotationStage::Quarantined)
+            && rotation.reverting.is_none()
+            && self.credentials().get(credential)?.current == Some(new.number)
+            && self.hold_on_new_version(rotation).is_none();
+        (is_rolling_out && self.can_watch(rotation) && !self.is_observing()).then_some((rotation, new))
+    }
+
+    /// The result, the time and the reason of a version's last test, if that has failed.
+    fn failed_test_of(&self, version: &Version) -> Option<(Liveness, Time, &str)> {
+        let check = self.login_checks().get(&(version.credential.clone(), version.number))?;
+        let has_failed = match check.found {
+            Liveness::Live => false,
+            Liveness::Refused | Liveness::Absent => true,
+            // A version that is awaited after a restore is withheld, and has tests of its own.
+            Liveness::Unknown => !check.is_awaited && version.is_verified_everywhere(),
+        };
+        has_failed.then_some((check.found, check.at, check.note.as_str()))
+    }
+
+    fn first_waiting_instance(&self, consumer: &ConsumerName, new: &Version) -> Option<&str> {
+        let waiting = self.instances_of(consumer).find(|(_, row)| {
+            row.status.is_waiting
+                && !row.status.is_gone(self.now())
+                && row.follows(&new.credential)
+                && row.versions.get(&new.credential) != Some(&new.number)
+        });
+        waiting.map(|(name, _)| name)
+    }
+}
