@@ -225,8 +225,8 @@ pub(super) async fn install_survivor_where_missed(
         matches!(severed, StepOutcome::Observed { places, .. }
             if places.iter().any(|it| it.observation.place == name && is_missed(&it.observation)))
     };
-    let mut known = rotation.places.get(&survivor.number).into_iter().flatten();
-    let has_returned = known.any(|it| is_missed(it) && !is_still_missed(&it.place));
+    let known = rotation.places.get(&survivor.number).map(Vec::as_slice).unwrap_or_default();
+    let has_returned = known.iter().any(|it| is_missed(it) && !is_still_missed(&it.place));
     if rules.has_independent_places && has_several_keys && is_successor && has_returned {
         let request = InstallRequest { is_urgent: true, ..install_request(rotation, &survivor.login) };
         // A failure must not hold up a revocation. The proof reports a place that refuses the current value.
