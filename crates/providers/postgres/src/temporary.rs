@@ -138,12 +138,12 @@ impl PostgresProvider {
         }
         // A prepared transaction may already be committed in other systems, so only a person can decide how it ends.
         if let Some((id, database)) = prepared.first() {
+            let advice = self.manual_cleanup_advice(primary, name, new_owner, &databases).await;
             return Err(Fault::permanent(format!(
                 "its prepared transaction keeps its locks: in the database `{database}`, run `ROLLBACK PREPARED {}` or commit it, \
                  and likewise any other in `pg_prepared_xacts`. If that commits a policy for the user, add the role to that \
-                 policy. Afterwards, {}",
-                escape_literal(id),
-                self.manual_cleanup_advice(primary, name, new_owner, &databases).await
+                 policy. Afterwards, {advice}",
+                escape_literal(id)
             )));
         }
         match self.drop_with_objects(primary, name, new_owner, &databases).await {
