@@ -32,7 +32,7 @@ pub(super) async fn check_before_retiring(
     tools: &dyn StepTools,
     provider: &dyn Provider,
 ) -> Option<StepOutcome> {
-    let checked = run_checks(task, rotation, tools, provider).await;
+    let checked = Box::pin(run_checks(task, rotation, tools, provider)).await;
     checked
         .unwrap_or_else(|fault| Some(survivor::keep_old_value(task, tools, fault, KeepReason::Unconfirmed)))
 }
