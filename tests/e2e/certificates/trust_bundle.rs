@@ -156,8 +156,8 @@ async fn a_new_certificate_under_a_dropped_root_is_held_back() {
     node.run(&declaration("shop", &issuer, "issuedBy: ca"));
     wait_for_rotation(node, &id, "stage", "settled").await;
     save_current(node, "shop");
-    node.run("revolve secret get ca -o json | jq -r '.. | objects | .ca_bundle | values' >bundle.pem");
-    node.run("openssl verify -CAfile bundle.pem shop.pem; test $(grep -c 'BEGIN CERT' shop.pem) = 1");
+    node.run("test $(grep -c 'BEGIN CERT' shop.pem) = 1");
+    wait_for_output(node, "openssl verify -CAfile root.pem shop.pem", "unable to get local issuer").await;
 }
 
 /// A consumer that never acknowledges holds the first phase as a verifier, and the second as a signer.
