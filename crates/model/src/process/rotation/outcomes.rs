@@ -445,8 +445,12 @@ impl State {
         if self.level() < Level::SECOND {
             return retry;
         }
-        let failure =
-            StepFailure { class: FailureClass::Retryable, message: message.clone(), is_at_store: false };
+        let failure = StepFailure {
+            class: FailureClass::Retryable,
+            message: message.clone(),
+            is_at_store: false,
+            kept: None,
+        };
         RetryState { last_failure: Some(truncate_failure(&failure)), ..retry }
     }
 
