@@ -184,7 +184,7 @@ async fn try_incident(adopter: &Adopter, target: &str, application: &Application
 
     let end = || drop(node.run(&format!("revolve breakglass end {id} --reason done --yes")));
     if incident.ends_during_report {
-        let has_met_lock = format!("revolve breakglass get {id} -o json | jq -e .failure");
+        let has_met_lock = format!("revolve breakglass get {id} -o json | jq -e '.failure | length > 0'");
         let end_until_blocked = async {
             end();
             node.run_until_success(&has_met_lock).await;

@@ -28,6 +28,20 @@ async fn a_denied_configuration_is_a_notice_and_does_not_limit_the_proof() {
 }
 
 #[tokio::test]
+async fn a_restored_temporary_entry_is_listed_and_removed_without_its_group() {
+    let entries = format!(
+        "{ENTRIES}\ndn: uid=revolve_bg_1_test,ou=people,dc=example,dc=com\nobjectClass: inetOrgPerson\n\
+         uid: revolve_bg_1_test\ncn: revolve_bg_1_test\nsn: revolve_bg_1_test\nuserPassword: temporary\n"
+    );
+    let server = Slapd::start(&entries, ACCESS).await;
+    let directory = provider(&test_target(&server, overlapping()));
+    let users = directory.temporary_users();
+    assert_eq!(users.list_users().await.unwrap().unwrap(), ["revolve_bg_1_test"]);
+    users.remove_user("revolve_bg_1_test", "").await.unwrap();
+    assert_eq!(users.list_users().await.unwrap(), Some(Vec::new()));
+}
+
+#[tokio::test]
 async fn a_moved_entry_is_not_called_refused() {
     let entries = format!(
         "{ENTRIES}\ndn: uid=kept,ou=groups,dc=example,dc=com\nobjectClass: inetOrgPerson\nuid: kept\n\
@@ -37,7 +51,7 @@ async fn a_moved_entry_is_not_called_refused() {
     let directory = provider(&test_target(&server, overlapping()));
     let [rotated, temporary, moved] = ["kept", "revolve_bg_1_test", "uid=kept,ou=groups,dc=example,dc=com"]
         .map(|name| login(name, "temporary"));
-    // An entry that got another name cannot be found, or told from one that was deleted.
+    // An entry that got another name cannot be found, and looks like one that was deleted.
     for gone in [rotated, login("renamed", "temporary")] {
         let probes = directory.probe_everywhere(&gone).await;
         assert!(matches!(probes[..], [(_, Probe::Refused(_)), (_, Probe::Untestable(_))]), "{probes:?}");

@@ -1,6 +1,7 @@
 //! Temporary users that can log in after their grant or lease has ended, for example because a database was restored.
 
 use serde::{Deserialize, Serialize};
+use types::target::TEMPORARY_PREFIX;
 
 use crate::{
     Actor, State,
@@ -60,6 +61,15 @@ impl State {
             matches!(grant.stage, GrantStage::AwaitingReview | GrantStage::Reviewed)
                 && grant.principal.as_deref() == Some(user)
         })
+    }
+
+    /// The revived users of the target whose findings are open.
+    #[must_use]
+    pub fn reported_revived_users(&self, target: &TargetName) -> Vec<&str> {
+        let prefix = revived_user_object(target, "");
+        let findings = self.findings().values().filter(|finding| finding.kind == Kind::EndOutstanding);
+        let users = findings.filter_map(|finding| finding.object.strip_prefix(prefix.as_str()));
+        users.filter(|user| user.starts_with(TEMPORARY_PREFIX)).collect()
     }
 
     #[must_use]

@@ -170,9 +170,9 @@ note_codes! {
     TemporaryUserRevived "User `{user}` of {id} was enabled again at `{target}` after its end, for example by a \
         restore. Revolve disables and removes it. Check that it is gone with its sessions, and find out whether \
         it was used. If it remains, the leader's log says why.",
-    TemporaryUserUnknown "User `{user}` can log in at `{target}` and is named like a temporary user of this \
-        cluster, but Revolve has no record of it. A restore may have brought it back. Unless another cluster \
-        uses it, remove it and close its sessions.",
+    TemporaryUserUnknown "User `{user}` of an old grant or lease was enabled again at `{target}`, for example by \
+        a restore. Revolve disables and removes it. Check that it is gone with its sessions, and find out whether \
+        it was used. If it remains, the leader's log says why.",
     PublishedWithOtherRights "`{credential}@{version}` is published with other rights than expected, because there is no value to \
         return to: {difference}. Later values inherit from it, so declare the rights that it needs, and \
         rotate again",

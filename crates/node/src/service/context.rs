@@ -20,6 +20,7 @@ use super::{
     lost_users::UnremovedUsers,
     policy_evaluator::PolicyEvaluator,
     repeated_reads::SharedReadCounter,
+    revived_users::RemovedUsers,
     rewound_target::RewindWatches,
 };
 use crate::{
@@ -78,6 +79,7 @@ pub struct ServiceParts {
     pub(crate) lookup_budget: LookupBudget,
     pub(crate) rewind_watches: RewindWatches,
     pub(crate) unremoved_users: UnremovedUsers,
+    pub(crate) removed_users: RemovedUsers,
     /// Serializes the adoptions of one login from a store. The password's id selects the lock.
     pub(crate) adoption_locks: [tokio::sync::Mutex<()>; 32],
     /// Serializes the commits of operators' declarations, which would otherwise keep invalidating each other.
@@ -127,6 +129,7 @@ impl ServiceContext {
             lookup_budget: LookupBudget::default(),
             rewind_watches: RewindWatches::default(),
             unremoved_users: UnremovedUsers::default(),
+            removed_users: RemovedUsers::default(),
             stream_limit: StreamLimit::new(&limits),
             read_limit: ConcurrencyLimit::new(&limits),
             write_limit: ConcurrencyLimit::new(&limits),

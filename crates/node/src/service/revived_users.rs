@@ -1,17 +1,25 @@
 //! Removes and reports the temporary users that are enabled after their grant or lease has ended.
 //!
-//! A user is removed only if a finished grant has exactly its name. One that merely has this cluster's mark is only
-//! reported: its grant may have been pruned, but the mark is so short that another cluster may have it too.
+//! A user is this cluster's if a finished grant has its name, or if it has the cluster's mark and its grant was pruned. A
+//! failed removal is repeated for as long as the user's finding is open, because a disabled user is no longer listed.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use model::{State, command::RecordRevivedUser, level::Level, name::TargetName};
+use tokio::sync::Mutex;
 use workers::steps::lost_users::{has_cluster_mark, list_enabled_temporary_users, remove_lost_user};
 
 use super::context::ServiceContext;
 use crate::{features::misuse::target_survey::SurveyError, task};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The users that this node has removed, and whose findings are still open.
+pub(crate) type RemovedUsers = Mutex<BTreeMap<TargetName, BTreeSet<String>>>;
 
 pub(crate) async fn remove_revived_users(
     context: &ServiceContext,
@@ -24,36 +32,55 @@ pub(crate) async fn remove_revived_users(
     }
     let check = || task::build_check(&state, &*context.keys, target, None);
     let needed = state.known_temporary_users().into_iter().map(str::to_owned).collect();
-    let users = list_enabled_temporary_users(check()?, needed, Arc::clone(&context.tools), TIMEOUT).await?;
-    let mut unknown = Vec::new();
-    for user in users {
-        let Some(grant) = state.finished_grant_of(&user) else {
-            unknown.push(user);
-            continue;
-        };
-        // Targets can share a server, and each removes its own users.
-        if grant.target != *target && state.targets().contains(&grant.target) {
-            continue;
-        }
+    let mut users =
+        list_enabled_temporary_users(check()?, needed, Arc::clone(&context.tools), TIMEOUT).await?;
+    let reported: BTreeSet<String> =
+        state.reported_revived_users(target).into_iter().map(str::to_owned).collect();
+    let mut removed = context.removed_users.lock().await.remove(target).unwrap_or_default();
+    removed.retain(|user| reported.contains(user) && !users.contains(user));
+    users.extend(reported.difference(&removed).cloned());
+    for (user, role) in select_own_users(context, &state, target, users).await? {
         report(context, target, &user).await?;
-        let (role, tools) = (grant.role.clone(), Arc::clone(&context.tools));
-        match remove_lost_user(check()?, user.clone(), role, tools, TIMEOUT).await {
-            Ok(note) => tracing::warn!(%target, user, note, "removed a revived temporary user"),
+        match remove_lost_user(check()?, user.clone(), role, Arc::clone(&context.tools), TIMEOUT).await {
+            Ok(note) => {
+                tracing::warn!(%target, user, note, "removed a revived temporary user");
+                removed.insert(user);
+            }
             Err(fault) => tracing::warn!(%target, user, %fault, "failed to remove a revived temporary user"),
+        }
+    }
+    if !removed.is_empty() {
+        context.removed_users.lock().await.insert(target.clone(), removed);
+    }
+    Ok(())
+}
+
+/// Returns the users that this target has to remove, each with its role. The role of a pruned grant is empty.
+async fn select_own_users(
+    context: &ServiceContext,
+    state: &State,
+    target: &TargetName,
+    users: BTreeSet<String>,
+) -> Result<Vec<(String, String)>, SurveyError> {
+    let (mut own, mut unknown) = (Vec::new(), Vec::new());
+    for user in users {
+        match state.finished_grant_of(&user) {
+            // Targets can share a server, and each removes its own users.
+            Some(grant) if grant.target != *target && state.targets().contains(&grant.target) => {}
+            Some(grant) => own.push((user, grant.role.clone())),
+            None => unknown.push(user),
         }
     }
     unknown.retain(|user| has_cluster_mark(user, &state.cluster_name()));
     // The finding about a restore of Revolve itself already covers unknown users.
     if unknown.is_empty() || state.lost_users_finding(target).is_some() {
-        return Ok(());
+        return Ok(own);
     }
     // A user is committed before it is created, so this state knows those that were created during the listing.
     let current = context.consensus.read().await?;
     unknown.retain(|user| current.grants().values().all(|grant| grant.principal.as_ref() != Some(user)));
-    for user in &unknown {
-        report(context, target, user).await?;
-    }
-    Ok(())
+    own.extend(unknown.into_iter().map(|user| (user, String::new())));
+    Ok(own)
 }
 
 fn may_have_temporary_users(state: &State, target: &TargetName) -> bool {

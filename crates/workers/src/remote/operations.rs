@@ -144,6 +144,7 @@ operations! {
     impl TemporaryUsers via Provider::temporary_users => {
         Changes install_user: InstallTemporary(user: &TemporaryUser as SentTemporary) -> Result<String, Fault>;
         Changes remove_user: Remove { principal: &str as String, role: &str as String } -> Result<String, Fault>;
+        Reads list_users: ListTemporary -> Result<Option<Vec<String>>, Fault>;
         Reads check_permissions: CheckPermissions(permissions: &LeasePermissions as Plain<LeasePermissions>)
             -> Result<Vec<PreflightIssue>, Fault>;
         Reads report_access: ReportAccess(query: &AccessQuery as Plain<AccessQuery>) -> Result<Option<AccessReport>, Fault>;

@@ -6,10 +6,11 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use provider_sdk::{Fault, Login, RetireRequest, TEMPORARY_PREFIX};
 
 use super::{StepTools, check::survey_sessions, describe_closed_sessions};
-use crate::{deadline::respond_within, task::TargetCheck, thread_pool};
+use crate::{deadline::respond_within, remote::none_if_unknown, task::TargetCheck, thread_pool};
 
-/// The mark is this many characters from the start of the cluster's name.
-const MARK_LENGTH: usize = 3;
+/// The mark is this many characters from the start of the cluster's name. Two clusters that shared a mark and a server
+/// would remove each other's users, and 28 bits make that negligible.
+const MARK_LENGTH: usize = 7;
 
 /// Puts the cluster's mark into the random end of a name, whose length stays the same.
 #[must_use]
@@ -40,7 +41,7 @@ pub async fn list_temporary_users(
     thread_pool::run(secrets, async move { respond_within(within, list).await? }).await?
 }
 
-/// The temporary users that are enabled, except those in `needed`.
+/// The temporary users that are enabled, except those in `needed`. Empty if the target cannot list them.
 pub async fn list_enabled_temporary_users(
     check: TargetCheck,
     needed: BTreeSet<String>,
@@ -50,7 +51,12 @@ pub async fn list_enabled_temporary_users(
     let secrets = check.secrets();
     let list = async move {
         let provider = tools.provider(&check.target, check.access.as_ref())?;
-        let mut users = BTreeSet::from_iter(provider.inspector().list_logins().await?);
+        let listed = if tools.lists_sessions(&check.target) {
+            provider.inspector().list_logins().await?
+        } else {
+            none_if_unknown(provider.temporary_users().list_users().await)?.unwrap_or_default()
+        };
+        let mut users = BTreeSet::from_iter(listed);
         users.retain(|user| user.starts_with(TEMPORARY_PREFIX) && !needed.contains(user));
         if users.is_empty() {
             return Ok(users);

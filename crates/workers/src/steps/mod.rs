@@ -79,9 +79,9 @@ use crate::{
     thread_pool,
 };
 
-/// The number of random characters in a temporary user's name, to avoid collisions between clusters that share a
-/// target.
-const NAME_SUFFIX_LENGTH: usize = 6;
+/// The length of the last part of a temporary user's name, which has the cluster's mark and random characters. With a
+/// number of ten digits, the name still fits MySQL's limit of 32 characters.
+const NAME_SUFFIX_LENGTH: usize = 10;
 /// The bounds of the pause between checks for a delayed change.
 const POLL_INTERVALS: (Span, Span) = (Span(100), Span::seconds(15));
 

@@ -173,10 +173,7 @@ async fn check_database(context: &ServiceContext, name: &TargetName, survey_numb
         Ok(())
     } else {
         let logins = check_ended_and_log(context, name, survey_number).await;
-        let users = Box::pin(remove_revived_users(context, name)).await.inspect_err(|error| {
-            tracing::warn!(target = %name, error = error.to_string(), "failed to check that temporary users stay removed");
-        });
-        logins.and(users)
+        logins.and(remove_revived_and_log(context, name).await)
     };
     HealthResult::of_survey(&survey, &ended)
 }
@@ -194,6 +191,7 @@ async fn check_service(
     if !result.is_login_refused() {
         // Each survey checks different accounts, so counting this result would make the health flap.
         let _ = check_ended_and_log(context, name, survey_number).await;
+        let _ = remove_revived_and_log(context, name).await;
     }
     result
 }
@@ -220,6 +218,12 @@ async fn check_ended_and_log(
     let scope = RevivalScope::Survey(survey_number);
     check_ended_logins(context, name, scope, TIMEOUT).await.inspect_err(|error| {
         tracing::warn!(target = %name, error = error.to_string(), "failed to check that ended logins stay disabled");
+    })
+}
+
+async fn remove_revived_and_log(context: &ServiceContext, name: &TargetName) -> Result<(), SurveyError> {
+    Box::pin(remove_revived_users(context, name)).await.inspect_err(|error| {
+        tracing::warn!(target = %name, error = error.to_string(), "failed to check that temporary users stay removed");
     })
 }
 

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use futures::future::join_all;
+use ldap3::Scope;
 use provider_sdk::{
-    AccountControl, Fault, Inspector, Login, LoginActivity, PlaceKind, Probe, TargetPlace, TemporaryUser,
-    TemporaryUsers, Topology, network::Endpoint,
+    AccountControl, Fault, Inspector, Login, LoginActivity, PlaceKind, Probe, TEMPORARY_PREFIX, TargetPlace,
+    TemporaryUser, TemporaryUsers, Topology, network::Endpoint,
 };
 use types::{
     observation::OTHER_NAMES_PLACE,
@@ -16,7 +17,7 @@ use types::{
 
 use super::LdapProvider;
 use crate::{
-    entries, groups, password, preflight,
+    entries, groups, names, password, preflight,
     session::first_value,
     settings::{DESCRIPTION, DirectoryKind},
 };
@@ -108,12 +109,28 @@ impl TemporaryUsers for LdapProvider {
         }
     }
 
+    async fn list_users(&self) -> Result<Option<Vec<String>>, Fault> {
+        // Without a base DN for temporary entries, none can have been created.
+        let Ok(dn) = self.temporary_dn(TEMPORARY_PREFIX) else { return Ok(None) };
+        let Some(base) = names::parent_dn(&dn) else { return Ok(None) };
+        let attribute = self.settings().directory.rdn_attribute();
+        let filter = format!("({attribute}={TEMPORARY_PREFIX}*)");
+        let mut session = self.failover().await.next_session().await?;
+        let found = session.search(base, Scope::OneLevel, &filter, &[attribute]).await?;
+        Ok(Some(found.iter().filter_map(|entry| first_value(entry, attribute)).map(str::to_owned).collect()))
+    }
+
     async fn remove_user(&self, principal: &str, role: &str) -> Result<String, Fault> {
         let dn = self.temporary_dn(principal)?;
         let mut failover = self.failover().await;
         loop {
             let mut session = failover.next_session().await?;
-            let group = groups::read_group(&mut session, self.settings().directory, role).await?;
+            // The group of a pruned grant is not known, and an empty DN would name the root DSE.
+            let group = if role.is_empty() {
+                None
+            } else {
+                groups::read_group(&mut session, self.settings().directory, role).await?
+            };
             match entries::remove_temporary(&mut session, &dn, group.as_ref()).await {
                 Ok(note) => return Ok(note),
                 Err(fault) => failover.record_failure(fault)?,

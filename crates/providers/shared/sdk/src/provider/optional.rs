@@ -65,6 +65,11 @@ pub trait TemporaryUsers: Send + Sync {
     /// and says what a person can do about that.
     async fn remove_user(&self, principal: &str, role: &str) -> Result<String, Fault>;
 
+    /// Lists the temporary users at a target that has no [`Inspector::list_logins`]. Returns `None` if it cannot.
+    async fn list_users(&self) -> Result<Option<Vec<String>>, Fault> {
+        Ok(None)
+    }
+
     /// Reports what a temporary member of a role can change, or has changed. Changes nothing.
     async fn report_access(&self, _query: &AccessQuery) -> Result<Option<AccessReport>, Fault> {
         Ok(None)
