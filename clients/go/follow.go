@@ -3,12 +3,17 @@ package revolve
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"io/fs"
 	"os"
+	"strings"
 	"time"
 )
+
+// leaveTimeout limits how long leaving delays a shutdown.
+const leaveTimeout = 2 * time.Second
 
 // Handler enforces an update, and must be safe to repeat. The text of its error is logged and sent to the cluster.
 type Handler func(context.Context, Update) error
@@ -17,8 +22,8 @@ type Handler func(context.Context, Update) error
 type FollowOptions struct {
 	// PlaceFile keeps the position across restarts. Without it, following starts at the oldest event.
 	PlaceFile string
-	// Instance names this process (REVOLVE_INSTANCE), so that rotations and revocations wait for it. It is needed if the
-	// consumer has several instances. Call [Client.Leave] on a clean shutdown.
+	// Instance names this process (REVOLVE_INSTANCE), so that rotations and revocations wait for it. The default is a
+	// generated name, which PlaceFile keeps. Call [Client.Leave] with a name of your own on a clean shutdown.
 	Instance string
 	// KeyRings confirms that the handler reloads its key rings for every update. A consumer of a key ring must set it.
 	KeyRings bool
@@ -29,21 +34,48 @@ type FollowOptions struct {
 //
 // It waits for an unavailable cluster, and returns only the error of ctx, or one that a retry cannot fix.
 func (c *Client) Follow(ctx context.Context, options FollowOptions, handler Handler) error {
-	feed, err := c.newFeed(cmp.Or(options.Instance, os.Getenv("REVOLVE_INSTANCE")))
+	saved, err := loadPlace(options.PlaceFile)
+	if err != nil {
+		return err
+	}
+	instance := cmp.Or(options.Instance, os.Getenv("REVOLVE_INSTANCE"))
+	isGenerated := instance == ""
+	if isGenerated {
+		// Replicas without names would acknowledge for each other, and earlier receipts count only for the earlier name.
+		instance = cmp.Or(saved.GeneratedInstance, generateInstanceName())
+		saved.GeneratedInstance = instance
+		if err := saved.save(options.PlaceFile); err != nil {
+			return err
+		}
+	}
+	feed, err := c.newFeed(instance)
 	if err != nil {
 		return err
 	}
 	if options.KeyRings {
 		feed.header.Set(keyRingsHeader, "1")
 	}
-	if feed.place, err = loadPlace(options.PlaceFile); err != nil {
-		return err
+	feed.place = saved
+	var failure error
+	for err == nil {
+		err = feed.followPage(ctx, options.PlaceFile, func(ctx context.Context, update Update) error {
+			failure = handler(ctx, update)
+			return failure
+		})
 	}
-	for {
-		if err := feed.followPage(ctx, options.PlaceFile, handler); err != nil {
-			return err
-		}
+	// No later process can resume this name. An instance that fails to leave expires by itself.
+	if isGenerated && options.PlaceFile == "" && failure == nil && ctx.Err() != nil {
+		leaving, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaveTimeout)
+		defer cancel()
+		_ = c.Leave(leaving, instance)
 	}
+	return err
+}
+
+// generateInstanceName adds a random suffix, because containers can share both a host name and a process id.
+func generateInstanceName() string {
+	host, _ := os.Hostname()
+	return cmp.Or(host, "instance") + "-" + strings.ToLower(rand.Text()[:8])
 }
 
 func (f *feed) followPage(ctx context.Context, placeFile string, handler Handler) error {
@@ -123,6 +155,8 @@ type place struct {
 	Subscription string `json:"subscription,omitzero"`
 	// Unacknowledged holds the first and last revision that are still to be acknowledged.
 	Unacknowledged *[2]uint64 `json:"unacknowledged,omitzero"`
+	// GeneratedInstance is the name of a follower that was given none.
+	GeneratedInstance string `json:"instance,omitzero"`
 }
 
 func loadPlace(path string) (saved place, err error) {

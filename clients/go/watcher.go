@@ -3,7 +3,6 @@ package revolve
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"os"
@@ -64,12 +63,7 @@ func (c *Client) Watch(ctx context.Context, options WatchOptions) (*Watcher, err
 	}
 	instance := cmp.Or(options.Instance, os.Getenv("REVOLVE_INSTANCE"))
 	if instance == "" {
-		host, err := os.Hostname()
-		if err != nil {
-			return nil, invalidOptions("set REVOLVE_INSTANCE", "failed to read the host name: %v", err)
-		}
-		// Containers can share both a host name and a process id.
-		instance = host + "-" + strings.ToLower(rand.Text()[:8])
+		instance = generateInstanceName()
 	}
 	feed, err := c.newFeed(instance)
 	if err != nil {

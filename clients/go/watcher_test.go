@@ -64,6 +64,22 @@ func TestAFollowerIsNamedByTheEnvironment(t *testing.T) {
 	expect(t, instance.Load().(string), "pod")
 }
 
+func TestUnnamedFollowersGetNamesOfTheirOwnAndKeepThemWithTheirPlace(t *testing.T) {
+	directory, names := t.TempDir(), map[any]bool{}
+	for _, replica := range []string{"one", "two", "one"} {
+		ctx, stop := context.WithCancel(t.Context())
+		var instance atomic.Value
+		client := serve(t, func(_ http.ResponseWriter, r *http.Request) {
+			instance.Store(r.Header.Get("Revolve-Instance"))
+			stop()
+		})
+		expect(t, client.Follow(ctx, FollowOptions{PlaceFile: directory + "/" + replica}, nil) != nil, true)
+		stop()
+		names[instance.Load()] = true
+	}
+	expect(t, len(names), 2)
+}
+
 func TestARotationIsNotAcknowledgedUntilItsLoginIsRead(t *testing.T) {
 	node, watcher := watchScriptedNode(t)
 	node.refusesReads.Store(true)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import json
 import os
 import re
 import runpy
@@ -209,6 +210,7 @@ def test_the_example_in_the_guide_receives_a_revocation(cluster: Cluster, partne
         assert process.stdout is not None
         assert process.stdout.readline() == f"no longer accept {CREDENTIAL} 1\n"
         process.terminate()
+    partner.leave(json.loads((tmp_path / "place.json").read_text())["instance"])
 
 
 def test_the_cron_example_handles_each_event_once(

@@ -61,7 +61,8 @@ def test_a_snapshot_replaces_lost_history_and_acknowledges_all_of_it() -> None:
     assert snapshot.valid == {("orders-db", 2)}
     script.run(feed.enforced())
     assert isinstance(script.run(feed.next()), Event)
-    assert script.requests[2].body == {"stage": "enforced", "ranges": [{"first": 1, "last": 9}]}
+    instance = script.requests[0].headers["revolve-instance"]
+    assert script.requests[2].body == {"stage": "enforced", "ranges": [{"first": 1, "last": 9}], "instance": instance}
     assert script.requests[3].query["after"] == "9"
 
 

@@ -15,7 +15,7 @@ from cluster import eventually
 from sqlalchemy import StaticPool, create_engine
 from sqlalchemy.ext.asyncio import create_async_engine
 
-from revolve_client import Client, RevolveError, Watcher
+from revolve_client import Client, FilePlace, RevolveError, Watcher
 from revolve_client.psycopg import AsyncConnectionPool, ConnectionPool
 from revolve_client.sqlalchemy import follow_credential
 
@@ -188,3 +188,14 @@ def test_misuse_is_explained(watcher: Watcher) -> None:
     watcher.close()
     with pytest.raises(RevolveError, match="closed"):
         watcher.secret("db")
+
+
+def test_unnamed_followers_get_names_of_their_own_and_keep_them_with_their_place(
+    node: Node, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.delenv("REVOLVE_INSTANCE", raising=False)
+    node.publish(1, "rotated", 2)
+    with Client("https://node.invalid", token="token") as client:
+        for replica in ["one", "two", "one"]:
+            next(client.follow(place=FilePlace(tmp_path / replica)))
+    assert len(node.instances) == 2

@@ -134,6 +134,8 @@ export class Client {
       if (!options.signal?.aborted) {
         throw error;
       }
+    } finally {
+      await feed.close();
     }
   }
 
@@ -163,6 +165,8 @@ export class Client {
       if (!signal?.aborted) {
         throw error;
       }
+    } finally {
+      await feed.close();
     }
   }
 

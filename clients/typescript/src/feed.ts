@@ -16,6 +16,8 @@ const ACK_BATCH_MS = 1_000;
  * cluster.
  */
 const MAX_STALE_RESPONSES = 3;
+/** How long leaving may delay a shutdown. */
+const LEAVE_TIMEOUT_MS = 2_000;
 /** The default for `patienceMs` when `untilCaughtUp` is set. */
 const CAUGHT_UP_PATIENCE_MS = 60_000;
 
@@ -26,7 +28,7 @@ export interface FollowOptions {
    * the oldest retained event.
    */
   place?: Place;
-  /** Needed with several instances; defaults to `REVOLVE_INSTANCE`. Call `leave` with it on a clean shutdown. */
+  /** Defaults to `REVOLVE_INSTANCE`, or else to a generated name. Call `leave` with your own on a clean shutdown. */
   instance?: string;
   /** Stop after this many updates. */
   maxEvents?: number;
@@ -58,6 +60,7 @@ export interface FeedDefaults {
   needsSnapshot: boolean;
   pollSeconds: number;
   headers?: Record<string, string>;
+  generatedInstance?: string;
 }
 
 /**
@@ -76,8 +79,12 @@ export class Feed {
   readonly #pollSeconds: number;
   readonly #observeQuery: Record<string, string>;
   readonly #headers: Record<string, string>;
+  readonly #keepsRunning: boolean;
+  readonly #hasOwnName: boolean;
   readonly #backoff = new Backoff();
   readonly #emptyPollBackoff = new Backoff();
+  #instance: string;
+  #hasFailed = false;
   #pending: Update[] = [];
   #fetchedRevision = 0;
   #needsSnapshot: boolean;
@@ -101,7 +108,7 @@ export class Feed {
   ) {
     this.#transport = transport;
     const instance = options.instance || globalThis.process?.env.REVOLVE_INSTANCE || "";
-    this.#options = { ...options, instance };
+    this.#options = options;
     const patience = options.untilCaughtUp ? CAUGHT_UP_PATIENCE_MS : Number.POSITIVE_INFINITY;
     this.#patienceMs = options.patienceMs ?? patience;
     this.#acknowledges = defaults.acknowledges && options.observe === undefined;
@@ -109,19 +116,41 @@ export class Feed {
     this.#pollSeconds = defaults.pollSeconds;
     this.#observeQuery = observeQuery(options.observe);
     // Rotations wait for every instance that polls under its name, so a run that stops by itself omits the name.
-    const keepsRunning = this.#acknowledges && !options.untilCaughtUp && options.maxEvents === undefined;
-    const instanceHeader = keepsRunning && /^[ -~]+$/.test(instance) ? { "revolve-instance": instance } : {};
+    this.#keepsRunning = this.#acknowledges && !options.untilCaughtUp && options.maxEvents === undefined;
+    this.#hasOwnName = instance !== "";
+    // Replicas without names would acknowledge for each other.
+    this.#instance = instance || (this.#keepsRunning ? (defaults.generatedInstance ?? crypto.randomUUID()) : "");
     const keyRings = options.keyRings && KEY_RING_HEADERS;
-    this.#headers = { "revolve-renew-token": "1", ...instanceHeader, ...keyRings, ...defaults.headers };
+    this.#headers = { "revolve-renew-token": "1", ...keyRings, ...defaults.headers };
   }
 
   /** Loads the saved position, if there is one. */
   async open(): Promise<void> {
     this.#saved = (await this.#options.place?.load()) ?? null;
-    if (this.#saved === null) {
-      return;
+    if (this.#saved !== null) {
+      this.#resume(parsePlace(this.#saved));
     }
-    const place = parsePlace(this.#saved);
+    if (this.#keepsRunning && !this.#hasOwnName) {
+      await this.#save();
+    }
+  }
+
+  /** Leaves under a generated name that no later process can resume, unless an update has failed. */
+  async close(): Promise<void> {
+    if (this.#keepsRunning && !this.#hasOwnName && this.#options.place === undefined && !this.#hasFailed) {
+      const body = { instance: this.#instance };
+      // An instance that fails to leave expires by itself.
+      await this.#transport
+        .send({ method: "POST", path: "/v1/feed/leave", body, timeoutMs: LEAVE_TIMEOUT_MS })
+        .catch(() => {});
+    }
+  }
+
+  #resume(place: SavedPlace): void {
+    // The earlier receipts count only for the name under which they were sent.
+    if (!this.#hasOwnName && place.instance) {
+      this.#instance = place.instance;
+    }
     this.position = place.revision;
     this.#fetchedRevision = place.revision;
     this.#subscription = place.subscription;
@@ -164,6 +193,7 @@ export class Feed {
       return;
     }
     const { kind, revision } = update;
+    this.#hasFailed = false;
     this.position = this.#pending.length > 0 ? revision : this.#fetchedRevision;
     this.#handledCount += 1;
     if (this.#acknowledges && revision > 0) {
@@ -188,6 +218,7 @@ export class Feed {
   /** Makes one attempt to report why the update that `next` returned could not be handled. */
   async failed(error: unknown): Promise<void> {
     const revision = this.#pending[0]?.revision ?? 0;
+    this.#hasFailed = true;
     if (this.#acknowledges && revision > 0) {
       await this.sendReceipt([[revision, revision]], { stage: "failed", detail: describe(error) });
     }
@@ -331,7 +362,7 @@ export class Feed {
 
   /** Sends a receipt for ranges of events. Returns `false` if it must be sent again. */
   async sendReceipt(ranges: Range[], receipt: { stage: string; detail?: string }): Promise<boolean> {
-    const { instance } = this.#options;
+    const instance = this.#instance;
     const body = {
       ...receipt,
       ranges: ranges.map(([first, last]) => ({ first, last })),
@@ -356,6 +387,7 @@ export class Feed {
       revision: this.position,
       subscription: this.#subscription,
       unacknowledged: this.#unacknowledged,
+      instance: this.#hasOwnName ? undefined : this.#instance || undefined,
     };
     const text = JSON.stringify(place);
     if (text !== this.#saved) {
@@ -372,7 +404,9 @@ export class Feed {
       await sleep(delay, signal);
     }
     const query = { ...request.query, ...this.#observeQuery };
-    return this.#transport.send({ ...request, query, headers: this.#headers, signal });
+    const isNamed = this.#keepsRunning && /^[ -~]+$/.test(this.#instance);
+    const headers = { ...(isNamed && { "revolve-instance": this.#instance }), ...this.#headers };
+    return this.#transport.send({ ...request, query, headers, signal });
   }
 
   #recordSuccess(): void {
@@ -410,6 +444,7 @@ interface SavedPlace {
   revision: number;
   subscription: string | undefined;
   unacknowledged: Range | undefined;
+  instance: string | undefined;
 }
 
 interface FeedResponse {

@@ -27,7 +27,7 @@ export interface RevocationSetOptions {
    * nothing but check this set: acknowledging a rotation also asserts that the consumer no longer uses the old version.
    */
   acknowledge?: boolean;
-  /** Needed if the consumer has several instances; defaults to `REVOLVE_INSTANCE`. */
+  /** Must be unique in the consumer. Defaults to `REVOLVE_INSTANCE`, or else to a generated name. */
   instance?: string;
 }
 
@@ -113,6 +113,7 @@ export class RevocationSet {
   readonly #options: RevocationSetOptions;
   readonly #staleAfterMs: number;
   readonly #table = new RevocationTable();
+  readonly #generatedInstance = crypto.randomUUID();
   readonly #closed = new AbortController();
   readonly #firstSync: Promise<void>;
   #resolveFirstSync: () => void = () => {};
@@ -191,7 +192,20 @@ export class RevocationSet {
     // Three polls may fail before the set is stale.
     const pollSeconds = Math.max(1, Math.min(POLL_SECONDS, Math.floor(this.#staleAfterMs / 3_000)));
     const defaults = { acknowledges: acknowledge, needsSnapshot: true, pollSeconds };
-    const feed = new Feed(this.#transport.clone(), options, defaults);
+    const feed = new Feed(this.#transport.clone(), options, {
+      ...defaults,
+      generatedInstance: this.#generatedInstance,
+    });
+    try {
+      await this.#applyUpdates(feed);
+    } finally {
+      if (signal.aborted) {
+        await feed.close();
+      }
+    }
+  }
+
+  async #applyUpdates(feed: Feed): Promise<void> {
     for (;;) {
       await feed.poll();
       const updates = feed.pendingUpdates();

@@ -129,7 +129,7 @@ test("an event is not acknowledged when the loop exits before it is handled", as
   const script = new Script(page([[0, 1]], 1));
   const client = new Client({ addr: NODES, token: "canary", fetch: script.fetch });
   const handling = async () => {
-    for await (const update of client.follow()) {
+    for await (const update of client.follow({ instance: "pod-1" })) {
       throw new Error(`${update.revision} failed`);
     }
   };

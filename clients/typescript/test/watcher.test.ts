@@ -90,6 +90,30 @@ test("a follower is named by the environment", async (context) => {
   assert.deepEqual(names, ["pod", "own"]);
 });
 
+test("unnamed followers get names of their own, and leave unless a place keeps the name", async () => {
+  const [names, left] = [new Set<string | null>(), new Set<string>()];
+  const fetch = async (url: string, init: RequestInit) => {
+    if (url.endsWith("/leave")) {
+      left.add(JSON.parse(String(init.body)).instance);
+    } else {
+      names.add(new Headers(init.headers).get("revolve-instance"));
+    }
+    return Response.json({ events: [event({})], upTo: 1, at: new Date() });
+  };
+  let saved: string | null = null;
+  const save = async (text: string) => {
+    saved = text;
+  };
+  const place = { load: async () => saved, save };
+  for (const options of [{}, {}, { place }, { place }]) {
+    for await (const _update of new Client({ ...OPTIONS, fetch }).follow(options)) {
+      break;
+    }
+  }
+  assert.equal(names.size, 3);
+  assert.deepEqual([...left], [...names].slice(0, 2));
+});
+
 test("a rotation is not acknowledged until its login is read", async (context) => {
   const { node, watcher } = await watch(context);
   watcher.addPool(WORKING_POOL);

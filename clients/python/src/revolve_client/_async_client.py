@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
@@ -53,11 +53,10 @@ class AsyncClient:
         When the loop requests the next update, the previous one is acknowledged as enforced and the position is saved.
         If the loop exits first, through an exception or `break`, that update is delivered again at the next start.
         """
-        feed = self._subscribe(options)
-        await self._transport.run(feed.open())
-        while (update := await self._transport.run(feed.next())) is not None:
-            yield update
-            await self._transport.run(feed.enforced())
+        async with self._open_feed(options) as feed:
+            while (update := await self._transport.run(feed.next())) is not None:
+                yield update
+                await self._transport.run(feed.enforced())
 
     async def handle(self, handler: Callable[[Update], Awaitable[object]], **options: Unpack[FollowOptions]) -> None:
         """Call `handler` with each update as it arrives, indefinitely by default.
@@ -65,19 +64,18 @@ class AsyncClient:
         An update is acknowledged as enforced when the handler returns. If the handler raises, the client reports the
         exception's text to the cluster and retries the same update with exponential backoff.
         """
-        feed = self._subscribe(options)
-        await self._transport.run(feed.open())
-        backoff = Backoff(*HANDLER_BACKOFF)
-        while (update := await self._transport.run(feed.next())) is not None:
-            try:
-                await handler(update)
-            except Exception as error:
-                logger.exception("failed to handle revision %d; retrying", update.revision)
-                await self._transport.run(feed.failed(error))
-                await asyncio.sleep(backoff.next_delay())
-            else:
-                backoff.reset()
-                await self._transport.run(feed.enforced())
+        async with self._open_feed(options) as feed:
+            backoff = Backoff(*HANDLER_BACKOFF)
+            while (update := await self._transport.run(feed.next())) is not None:
+                try:
+                    await handler(update)
+                except Exception as error:
+                    logger.exception("failed to handle revision %d; retrying", update.revision)
+                    await self._transport.run(feed.failed(error))
+                    await asyncio.sleep(backoff.next_delay())
+                else:
+                    backoff.reset()
+                    await self._transport.run(feed.enforced())
 
     async def leave(self, instance: str) -> None:
         """Report that an instance has shut down cleanly, so that rotations stop waiting for it.
@@ -243,6 +241,17 @@ class AsyncClient:
 
     def __repr__(self) -> str:
         return f"AsyncClient({list(self._options.addresses)})"
+
+    @asynccontextmanager
+    async def _open_feed(self, options: FollowOptions) -> AsyncIterator[Feed]:
+        feed = self._subscribe(options)
+        await self._transport.run(feed.open())
+        try:
+            yield feed
+        finally:
+            # The client may be closed already. An instance that fails to leave expires by itself.
+            with suppress(RevolveError, RuntimeError):
+                await self._transport.run(feed.close())
 
     def _subscribe(self, options: FollowOptions) -> Feed:
         return Feed(Servers(self._options.addresses), options)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
@@ -57,11 +57,10 @@ class Client:
         When the loop requests the next update, the previous one is acknowledged as enforced and the position is saved.
         If the loop exits first, through an exception or `break`, that update is delivered again at the next start.
         """
-        feed = self._subscribe(options)
-        self._transport.run(feed.open())
-        while (update := self._transport.run(feed.next())) is not None:
-            yield update
-            self._transport.run(feed.enforced())
+        with self._open_feed(options) as feed:
+            while (update := self._transport.run(feed.next())) is not None:
+                yield update
+                self._transport.run(feed.enforced())
 
     def handle(self, handler: Callable[[Update], object], **options: Unpack[FollowOptions]) -> None:
         """Call `handler` with each update as it arrives, indefinitely by default.
@@ -69,19 +68,18 @@ class Client:
         An update is acknowledged as enforced when the handler returns. If the handler raises, the client reports the
         exception's text to the cluster and retries the same update with exponential backoff.
         """
-        feed = self._subscribe(options)
-        self._transport.run(feed.open())
-        backoff = Backoff(*HANDLER_BACKOFF)
-        while (update := self._transport.run(feed.next())) is not None:
-            try:
-                call_sync_handler(handler, update)
-            except Exception as error:
-                logger.exception("failed to handle revision %d; retrying", update.revision)
-                self._transport.run(feed.failed(error))
-                time.sleep(backoff.next_delay())
-            else:
-                backoff.reset()
-                self._transport.run(feed.enforced())
+        with self._open_feed(options) as feed:
+            backoff = Backoff(*HANDLER_BACKOFF)
+            while (update := self._transport.run(feed.next())) is not None:
+                try:
+                    call_sync_handler(handler, update)
+                except Exception as error:
+                    logger.exception("failed to handle revision %d; retrying", update.revision)
+                    self._transport.run(feed.failed(error))
+                    time.sleep(backoff.next_delay())
+                else:
+                    backoff.reset()
+                    self._transport.run(feed.enforced())
 
     def leave(self, instance: str) -> None:
         """Report that an instance has shut down cleanly, so that rotations stop waiting for it.
@@ -246,6 +244,17 @@ class Client:
 
     def __repr__(self) -> str:
         return f"Client({list(self._options.addresses)})"
+
+    @contextmanager
+    def _open_feed(self, options: FollowOptions) -> Iterator[Feed]:
+        feed = self._subscribe(options)
+        self._transport.run(feed.open())
+        try:
+            yield feed
+        finally:
+            # The client may be closed already. An instance that fails to leave expires by itself.
+            with suppress(RevolveError, RuntimeError):
+                self._transport.run(feed.close())
 
     def _subscribe(self, options: FollowOptions) -> Feed:
         return Feed(Servers(self._options.addresses), options)

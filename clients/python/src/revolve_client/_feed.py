@@ -10,12 +10,15 @@ from __future__ import annotations
 import json
 import logging
 import os
+import socket
 import time
+import uuid
 from collections import deque
 from datetime import datetime
 from functools import partial
 from typing import TypedDict
 
+from ._calls import Calls
 from ._checkpoint import Checkpoints
 from ._error import RevolveError, describe
 from ._key_ring import KEY_RING_HEADERS
@@ -47,7 +50,7 @@ class FollowOptions(TypedDict, total=False):
     place: Place | None
     """Stores the position, such as `FilePlace("place.json")`. Without it, starts at the oldest retained event."""
     instance: str | None
-    """Needed with several instances; defaults to `REVOLVE_INSTANCE`. Call `leave` with it on a clean shutdown."""
+    """Defaults to `REVOLVE_INSTANCE`, or else to a generated name. Call `leave` with your own on a clean shutdown."""
     max_events: int | None
     """Stop after this many updates."""
     until_caught_up: bool
@@ -62,6 +65,11 @@ class FollowOptions(TypedDict, total=False):
     """Confirms that the application reloads its key rings for every update. A consumer of a key ring must set it."""
 
 
+def generate_instance_name() -> str:
+    """Return a name for this process. Containers can share both a host name and a process id."""
+    return f"{socket.gethostname()}-{uuid.uuid4().hex[:8]}"
+
+
 class Feed:
     """The state of a subscription. `next` returns the same update until `enforced` is called."""
 
@@ -74,6 +82,7 @@ class Feed:
         needs_snapshot: bool = False,
         poll_seconds: int = POLL_SECONDS,
         headers: dict[str, str] | None = None,
+        generated_instance: str | None = None,
     ) -> None:
         self.position = 0
         """The revision up to which everything is handled."""
@@ -92,11 +101,13 @@ class Feed:
             {} if observed is None else {"all": "true"} if observed == "*" else {"consumer": observed}
         )
         # Rotations wait for every instance that polls with its name, so a finite run omits the name.
-        keeps_running = self._acknowledges and not self._until_caught_up and self._remaining_events is None
-        name = self._instance or ""
-        is_named = keeps_running and name != "" and name.isascii()
-        self._headers = {"revolve-instance": name} if is_named else {}
-        self._headers |= {"revolve-renew-token": "1"} | (headers or {})
+        self._keeps_running = self._acknowledges and not self._until_caught_up and self._remaining_events is None
+        self._has_own_name = self._instance is not None
+        # Replicas without names would acknowledge for each other.
+        if self._keeps_running and not self._has_own_name:
+            self._instance = generated_instance or generate_instance_name()
+        self._has_failed = False
+        self._headers = {"revolve-renew-token": "1"} | (headers or {})
         if options.get("key_rings"):
             self._headers |= KEY_RING_HEADERS
         self._checkpoints = options.get("checkpoints")
@@ -123,13 +134,26 @@ class Feed:
         if self._place is None:
             return
         self._saved = yield BlockingCall(self._place.load)
-        if self._saved is None:
-            return
+        if self._saved is not None:
+            self._resume(self._saved)
+        if self._keeps_running and not self._has_own_name:
+            yield from self._save()
+
+    def close(self) -> Steps[None]:
+        """Leave under a generated name that no later process can resume, unless an update has failed."""
+        is_temporary = self._keeps_running and not self._has_own_name and self._place is None
+        if is_temporary and self._instance is not None and not self._has_failed:
+            yield from Calls(self._servers).leave(self._instance)
+
+    def _resume(self, saved: str) -> None:
         try:
-            place = json.loads(self._saved)
+            place = json.loads(saved)
             self.position = self._fetched = int(place["revision"])
             self._subscription = place.get("subscription")
             self._unacknowledged = place.get("unacknowledged")
+            # The earlier receipts count only for the name under which they were sent.
+            if not self._has_own_name:
+                self._instance = place.get("instance") or self._instance
         except (ValueError, KeyError, TypeError, AttributeError) as error:
             message = "failed to parse the saved position"
             raise RevolveError(message, code="invalid_place", remedy="remove it to start again") from error
@@ -162,6 +186,7 @@ class Feed:
         one requires a write on a majority of the nodes.
         """
         update = self._pending.popleft()
+        self._has_failed = False
         self.position = update.revision if self._pending else self._fetched
         if self._remaining_events is not None:
             self._remaining_events -= 1
@@ -182,6 +207,7 @@ class Feed:
     def failed(self, error: Exception) -> Steps[None]:
         """Try once to report why the update that `next` returned could not be handled."""
         revision = self._pending[0].revision
+        self._has_failed = True
         if self._acknowledges and revision > 0:
             yield from self.send_receipt([(revision, revision)], error)
 
@@ -311,6 +337,7 @@ class Feed:
             "revision": self.position,
             "subscription": self._subscription,
             "unacknowledged": self._unacknowledged,
+            "instance": None if self._has_own_name else self._instance,
         }
         text = json.dumps({name: value for name, value in place.items() if value is not None})
         if self._place is not None and text != self._saved:
@@ -327,12 +354,14 @@ class Feed:
         timeout: float = REQUEST_TIMEOUT,
     ) -> Request:
         delay, self._delay = self._delay, 0.0
+        name = self._instance or ""
+        is_named = self._keeps_running and name.isascii()
         return Request(
             server=self._servers.current,
             method=method,
             path=path,
             query={**(query or {}), **self._consumer_query},
-            headers=self._headers,
+            headers=({"revolve-instance": name} if is_named else {}) | self._headers,
             body=body,
             timeout=timeout,
             delay=delay,

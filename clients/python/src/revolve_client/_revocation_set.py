@@ -6,12 +6,13 @@ import logging
 import os
 import threading
 import time
+from contextlib import suppress
 from dataclasses import dataclass
 from types import TracebackType
 from typing import TYPE_CHECKING, Literal, TypeAlias
 
 from ._error import RevolveError
-from ._feed import POLL_SECONDS, Feed, FollowOptions
+from ._feed import POLL_SECONDS, Feed, FollowOptions, generate_instance_name
 from ._options import Options
 from ._steps import Backoff, Servers
 from ._transport import Transport
@@ -98,6 +99,7 @@ class RevocationSet:
         self._when_stale = when_stale
         self._acknowledge = acknowledge
         self._instance = instance
+        self._generated_instance = generate_instance_name()
         self._pid = os.getpid()
         self._table = RevocationTable()
         self._revision = 0
@@ -175,6 +177,7 @@ class RevocationSet:
             FollowOptions(instance=self._instance, key_rings=self._acknowledge),
             acknowledges=self._acknowledge,
             needs_snapshot=True,
+            generated_instance=self._generated_instance,
             # Three polls may fail before the set is stale.
             poll_seconds=max(1, min(POLL_SECONDS, int(self._stale_after / 3))),
         )
@@ -190,6 +193,9 @@ class RevocationSet:
                     transport.run(feed.enforced())
                 transport.run(feed.acknowledge())
                 self._record_refresh(feed)
+            # An instance that fails to leave expires by itself.
+            with suppress(RevolveError):
+                transport.run(feed.close())
         finally:
             transport.close()
 

@@ -10,7 +10,6 @@ import re
 import socket
 import threading
 import time
-import uuid
 import weakref
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing, contextmanager, suppress
@@ -19,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from ._calls import Calls, Secret
 from ._error import RevolveError
-from ._feed import Feed, logger
+from ._feed import Feed, generate_instance_name, logger
 from ._options import Options
 from ._steps import REQUEST_TIMEOUT, Backoff, Servers
 from ._transport import AsyncTransport, Transport
@@ -91,7 +90,7 @@ class Watcher:
     """
 
     def __init__(self, options: Options, credentials: tuple[str, ...], instance: str | None) -> None:
-        instance = instance or os.getenv("REVOLVE_INSTANCE") or f"{socket.gethostname()}-{uuid.uuid4().hex[:8]}"
+        instance = instance or os.getenv("REVOLVE_INSTANCE") or generate_instance_name()
         if not re.fullmatch("[!-~]{1,253}", instance):
             raise _invalid("an instance name has at most 253 visible ASCII characters", "use a name such as `pod-1`")
         if not credentials:

@@ -6,7 +6,7 @@ import java.nio.file.Path;
  * How to follow the feed.
  *
  * @param instance the unique name of this process among the consumer's instances, or null for
- *     REVOLVE_INSTANCE. A consumer with one instance needs neither.
+ *     REVOLVE_INSTANCE. Without either, a name is generated, and kept with the position.
  * @param place the file that keeps the position, or null to start at the oldest event
  * @param keyRings confirms that the handler reloads its key rings for every update
  */

@@ -8,13 +8,14 @@ import java.nio.file.StandardCopyOption;
 import java.nio.file.StandardOpenOption;
 import java.util.List;
 import java.util.Map;
+import java.util.UUID;
 import java.util.concurrent.TimeUnit;
 import revolve.client.Messages.RangeInput;
 
 /** Runs {@link RevolveClient#follow}. */
 final class Follower {
     /** The saved position, in the Python client's format. {@code unacknowledged} is a first and a last revision. */
-    private record Place(Long revision, String subscription, List<Long> unacknowledged) {}
+    private record Place(Long revision, String subscription, List<Long> unacknowledged, String instance) {}
 
     private static final int MAX_TLS_FAILURES = 3;
 
@@ -22,18 +23,31 @@ final class Follower {
     private final Retries retries;
     private final Path file;
     private final Update.Handler handler;
+    private final String generatedInstance;
     private Place saved;
+    private boolean hasFailed;
     private int tlsFailures;
 
     Follower(Transport transport, FollowOptions options, Update.Handler handler) {
-        feed = new Feed(transport, options, Map.of());
         retries = new Retries(transport);
         file = options.place();
         this.handler = handler;
+        load();
+        // Replicas without names would acknowledge for each other, and earlier receipts count only for their own name.
+        var name = saved == null || saved.instance() == null ? UUID.randomUUID().toString() : saved.instance();
+        generatedInstance = options.instance() == null ? name : null;
+        var named = generatedInstance == null ? options : new FollowOptions(name, file, options.keyRings());
+        feed = new Feed(transport, named, Map.of());
+    }
+
+    /** Returns the generated name if no later process can resume it and no update has failed, or else null. */
+    String instanceToLeave() {
+        return file == null && !hasFailed ? generatedInstance : null;
     }
 
     void run() throws InterruptedException {
-        load();
+        resume();
+        save(feed.fetched);
         while (!Thread.interrupted()) {
             try {
                 enforceAll(feed.poll(Feed.POLL_SECONDS));
@@ -67,6 +81,7 @@ final class Follower {
         while (true) {
             try {
                 handler.handle(update);
+                hasFailed = false;
                 return;
             } catch (InterruptedException error) {
                 throw error;
@@ -76,6 +91,7 @@ final class Follower {
                     throw new InterruptedException();
                 }
                 Transport.LOG.log(Level.ERROR, "failed to handle revision " + update.revision(), error);
+                hasFailed = true;
                 sendReceipts(update, error);
                 Thread.sleep(backoff.nextMs(error));
             }
@@ -122,6 +138,13 @@ final class Follower {
         if (saved == null || saved.revision() == null || range != null && (range.size() != 2 || range.contains(null))) {
             throw new RevolveException("invalid_place", "`" + file + "` holds no position", "remove it to start over");
         }
+    }
+
+    private void resume() {
+        if (saved == null) {
+            return;
+        }
+        var range = saved.unacknowledged();
         feed.fetched = saved.revision();
         feed.subscription = saved.subscription();
         if (range != null) {
@@ -134,7 +157,7 @@ final class Follower {
         var range = ranges.isEmpty()
                 ? null
                 : List.of(ranges.get(0).first(), ranges.get(ranges.size() - 1).last());
-        var place = new Place(revision, feed.subscription, range);
+        var place = new Place(revision, feed.subscription, range, generatedInstance);
         if (file == null || place.equals(saved)) {
             return;
         }

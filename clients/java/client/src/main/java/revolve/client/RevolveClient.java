@@ -62,7 +62,20 @@ public final class RevolveClient {
      * returned. If the handler throws, the failure is reported and the update is delivered again after a delay.
      */
     public void follow(FollowOptions options, Update.Handler handler) throws InterruptedException {
-        new Follower(transport, options, handler).run();
+        var follower = new Follower(transport, options, handler);
+        try {
+            follower.run();
+        } catch (InterruptedException interruption) {
+            try {
+                if (follower.instanceToLeave() != null) {
+                    leave(follower.instanceToLeave());
+                }
+            } catch (RevolveException error) {
+                // An instance that fails to leave expires by itself.
+                interruption.addSuppressed(error);
+            }
+            throw interruption;
+        }
     }
 
     /** Reports a clean shutdown, so that rotations stop waiting for an instance. Stop following first. */
