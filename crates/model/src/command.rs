@@ -180,6 +180,7 @@ crate::hooks::commands_with_features! {
     801 "consumer.instance" ConfirmConnections in feed::rollout::commands;
     802 "consumer.turn" ReportInstanceState in feed::rollout::commands;
     803 "consumer.forget" ForgetInstances in feed::rollout::commands;
+    809 "consumer.instance" ReportBlocker in feed::blocker;
     840 "consumer.lost-key" ReportLostKey in restore;
     22 "rotation.abort" AbortRotation in process::rotation;
     23 "rotation.retry" RetryRotation in process::rotation;

@@ -17,6 +17,8 @@ use crate::{
 /// How long the upstream gets to end the sessions that were closed at `overlapMax`. After the acknowledgement, the
 /// cluster would count any remaining session as a user of the old login.
 const CLOSE_GRACE: Duration = Duration::from_secs(1);
+/// How long an acknowledgement waits for a caller's request to test a new key at an HTTP upstream.
+const FIRST_RESPONSE_WAIT: Duration = Duration::from_secs(5);
 
 pub(super) struct TrackedCredential {
     pub name: String,
@@ -43,6 +45,8 @@ struct CredentialVersions {
     unlisted_version: Option<u32>,
     /// When connections were last closed at `overlapMax`.
     closed_at: Option<Instant>,
+    /// When `current` replaced a version that worked at an HTTP upstream.
+    replaced_http_key_at: Option<Instant>,
 }
 
 /// The state of a credential, for metrics.
@@ -268,6 +272,16 @@ impl TrackedCredential {
         self.state.borrow().failure.as_ref().map(ToString::to_string)
     }
 
+    /// Why the version that `condition` waits for does not work.
+    pub fn failure_for(&self, condition: EnforcementCondition) -> Option<String> {
+        self.failure_message().or_else(|| self.state.borrow().http_refusal(condition))
+    }
+
+    /// Whether `condition` is about a key for an HTTP upstream that no request has tested.
+    pub fn is_untested(&self, condition: EnforcementCondition) -> bool {
+        self.state.borrow().untested_since(condition).is_some()
+    }
+
     fn switch_to(&self, state: &mut CredentialVersions, secret: v1::GetSecretResponse) {
         let (number, fields) = (secret.version, UpstreamLoginFields::from(secret));
         (state.has_attempted_fetch, state.unavailable_reason) = (true, None);
@@ -275,6 +289,8 @@ impl TrackedCredential {
             return;
         }
         tracing::info!(credential = self.name, version = number, "new connections use this version");
+        let replaces_http_key = state.current.as_ref().is_some_and(|old| old.works_over_http() == Some(true));
+        state.replaced_http_key_at = replaces_http_key.then(Instant::now);
         if let Some(old) =
             state.current.replace(LoginVersion::new(number, fields, Arc::clone(&self.progress)))
         {
@@ -324,13 +340,20 @@ impl TrackedCredential {
             if state.closed_at.is_some_and(|closed_at| closed_at.elapsed() < CLOSE_GRACE) {
                 return Some("connections with the old login are closing".to_owned());
             }
+            if let Some(refusal) = state.http_refusal(condition) {
+                return Some(refusal);
+            }
+            if state.untested_since(condition).is_some_and(|since| since.elapsed() < FIRST_RESPONSE_WAIT) {
+                return Some("no request has tested the new version yet".to_owned());
+            }
         }
         state.earlier_versions.iter().filter(is_blocking).find_map(|version| {
             let (count, oldest) = version.holder_summary()?;
             let Caller { listener, task, address, .. } = &*oldest;
+            let reason = version.blocker().map(|it| format!("; one cannot move, because {it}")).unwrap_or_default();
             Some(format!(
                 "version {} is still used by {count} connection(s) or request(s); the oldest is of task `{task}` from \
-                 {address} at listener `{listener}`",
+                 {address} at listener `{listener}`{reason}",
                 version.number
             ))
         })
@@ -415,6 +438,24 @@ impl EnforcementCondition {
 }
 
 impl CredentialVersions {
+    /// The current version, if `condition` is that of the rotation which introduced it.
+    fn rotated_to(&self, condition: EnforcementCondition) -> Option<&LoginVersion> {
+        self.current.as_deref().filter(|current| condition == EnforcementCondition::MovedTo(current.number))
+    }
+
+    fn http_refusal(&self, condition: EnforcementCondition) -> Option<String> {
+        let refused = self.rotated_to(condition).filter(|it| it.works_over_http() == Some(false))?;
+        Some(format!(
+            "the upstream has responded to version {} with 401, and never with success",
+            refused.number
+        ))
+    }
+
+    fn untested_since(&self, condition: EnforcementCondition) -> Option<Instant> {
+        let is_untested = self.rotated_to(condition)?.works_over_http().is_none();
+        if is_untested { self.replaced_http_key_at } else { None }
+    }
+
     fn invalidate(&mut self) {
         (self.generation, self.is_up_to_date) = (self.generation + 1, false);
     }

@@ -30,6 +30,8 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Delay before the first warning about a blocked event.
 const BLOCKED_WARNING_DELAY: Duration = Duration::from_secs(3);
 const BLOCKED_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// Minimum time between two reports of what blocks an event, because each is a write to the cluster.
+const BLOCKER_REPORT_INTERVAL: Duration = Duration::from_secs(15);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A login must fail for this long before it is reported, so that a brief failure does not halt the rollout.
 const FAILURE_REPORT_DELAY: Duration = Duration::from_secs(1);
@@ -72,6 +74,10 @@ pub(super) struct PendingAcks {
     last_revision: u64,
     /// Ordered by revision.
     entries: Vec<PendingRevisions>,
+    /// The enforced revisions whose new key no request has tested.
+    untested: Vec<u64>,
+    /// The blocker that was last reported to the cluster, and when.
+    reported_blocker: Option<(String, Instant)>,
 }
 
 struct PendingRevisions {
@@ -188,16 +194,18 @@ impl GateFeedFollower<'_> {
                 Some(revisions) if is_caught_up => revisions,
                 Some(_) | None => {
                     self.report_failure().await;
+                    self.report_blocker().await;
                     drop(timeout(CHECK_INTERVAL, self.gate.progress.notified()).await);
                     continue;
                 }
             };
             let ranges = || [revisions.clone()];
+            let basis = lock(&self.pending).basis_of(&revisions);
             let outcome = match &self.instance {
                 Some(name) => {
                     // The detail is a keyword that tells the cluster what the acknowledgement rests on.
                     let send = |client: Client| async move {
-                        client.acknowledge_as(name, ReceiptStage::Enforced, ranges(), "pool-closed").await
+                        client.acknowledge_as(name, ReceiptStage::Enforced, ranges(), basis).await
                     };
                     self.gate.link.call(send).await
                 }
@@ -240,6 +248,25 @@ impl GateFeedFollower<'_> {
         }
         lock(&self.pending).mark_reported(&revisions, detail);
     }
+
+    /// Tells the cluster why an event is waiting. Unlike a failure, that does not halt the rollout.
+    async fn report_blocker(&self) {
+        let blocked = lock(&self.pending).unreported_blocker(self.gate, Instant::now());
+        let (Some(name), Some((revisions, detail))) = (&self.instance, blocked) else { return };
+        let send = |client: Client| {
+            let (ranges, detail) = ([revisions.clone()], &detail);
+            async move { client.acknowledge_as(name, ReceiptStage::Received, ranges, detail).await }
+        };
+        let outcome = self.gate.link.call(send).await;
+        let reported = match outcome {
+            Ok(_) => detail,
+            Err(error) => {
+                tracing::debug!(?revisions, %error, "failed to report what blocks an event");
+                String::new()
+            }
+        };
+        lock(&self.pending).reported_blocker = Some((reported, Instant::now()));
+    }
 }
 
 impl PendingAcks {
@@ -281,6 +308,9 @@ impl PendingAcks {
                         "a rotation or revocation waits for the gate: {blocker}"
                     );
                 }
+                if blocker.is_none() && gate.credential(credential).is_untested(*condition) {
+                    self.untested.push(*entry.revisions.end());
+                }
                 blocker.is_some()
             });
             if is_warning_due {
@@ -300,8 +330,8 @@ impl PendingAcks {
         let failed = self.entries.iter().rev().filter_map(|entry| {
             let mut waiting =
                 entry.conditions.iter().filter(|(_, condition)| condition.needs_newest_version());
-            let failure =
-                waiting.find_map(|(credential, _)| gate.credential(credential).failure_message())?;
+            let failure = waiting
+                .find_map(|(credential, condition)| gate.credential(credential).failure_for(*condition))?;
             Some((entry, text::truncate::sanitize_line(&failure, MAX_DETAIL_BYTES)))
         });
         failed
@@ -311,6 +341,31 @@ impl PendingAcks {
                     && entry.reported_failure.as_ref() != Some(detail)
             })
             .map(|(entry, detail)| (entry.revisions.clone(), detail))
+    }
+
+    /// Returns the oldest revisions that have been blocked for a while and their blocker, if that is due for a report.
+    pub fn unreported_blocker(
+        &self,
+        gate: &GateContext,
+        now: Instant,
+    ) -> Option<(RangeInclusive<u64>, String)> {
+        let mut overdue =
+            self.entries.iter().filter(|entry| now >= entry.received_at + BLOCKED_WARNING_DELAY);
+        let (revisions, blocker) = overdue.find_map(|entry| {
+            let mut conditions = entry.conditions.iter();
+            let blocker = conditions
+                .find_map(|(name, condition)| gate.credential(name).describe_blocker(*condition))?;
+            Some((entry.revisions.clone(), text::truncate::sanitize_line(&blocker, MAX_DETAIL_BYTES)))
+        })?;
+        let last = self.reported_blocker.as_ref();
+        let is_due =
+            last.is_none_or(|(reported, at)| *reported != blocker && now >= *at + BLOCKER_REPORT_INTERVAL);
+        is_due.then_some((revisions, blocker))
+    }
+
+    /// What the acknowledgement of these revisions rests on. It claims no check for a key that nothing has tested.
+    pub fn basis_of(&self, revisions: &RangeInclusive<u64>) -> &'static str {
+        if self.untested.iter().any(|revision| revisions.contains(revision)) { "" } else { "pool-closed" }
     }
 
     pub fn mark_reported(&mut self, revisions: &RangeInclusive<u64>, detail: String) {
@@ -328,6 +383,9 @@ impl PendingAcks {
             entry.revisions = acknowledged.end() + 1..=*entry.revisions.end();
         }
         self.entries.retain(|entry| !entry.revisions.is_empty());
+        self.untested.retain(|revision| !acknowledged.contains(revision));
+        // An acknowledgement clears the blocker at the cluster.
+        self.reported_blocker = None;
     }
 
     /// Adds the range from the previous revision up to this one. It may include events that this consumer never

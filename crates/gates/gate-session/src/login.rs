@@ -5,7 +5,7 @@ use std::{
     fmt,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -37,7 +37,12 @@ pub(super) struct LoginVersion {
     pub end: EndSignal,
     holders: Mutex<BTreeMap<u64, Arc<Caller>>>,
     next_holder: AtomicU64,
-    /// Notified when the last holder of an ended or superseded version is dropped.
+    /// Why holders cannot move to a newer version, by holder.
+    blockers: Mutex<BTreeMap<u64, String>>,
+    /// Whether an HTTP upstream has ever responded to this version with 2xx, and with 401.
+    was_accepted: AtomicBool,
+    was_refused: AtomicBool,
+    /// Notified when the last holder of an ended or superseded version is dropped, and when it is first accepted.
     released: Arc<Notify>,
 }
 
@@ -125,6 +130,21 @@ impl UpstreamLogin {
             .map_err(|error| to_refusal(error.to_string()))
     }
 
+    /// Records why this holder cannot move to a newer version, so that the cluster can show it.
+    pub fn set_blocker(&self, reason: &str) {
+        lock(&self.0.version.blockers).insert(self.0.id, reason.to_owned());
+    }
+
+    /// Records the status of an HTTP response. The gate cannot test a key by itself, so its callers' requests do.
+    pub fn record_response(&self, status: u16) {
+        let version = &self.0.version;
+        if status == 401 {
+            version.was_refused.store(true, Ordering::Relaxed);
+        } else if (200..300).contains(&status) && !version.was_accepted.swap(true, Ordering::Relaxed) {
+            version.released.notify_one();
+        }
+    }
+
     pub(super) fn has_version(&self, version: &Arc<LoginVersion>) -> bool {
         Arc::ptr_eq(&self.0.version, version)
     }
@@ -139,6 +159,7 @@ impl fmt::Debug for UpstreamLogin {
 impl Drop for LoginHolder {
     fn drop(&mut self) {
         let version = &self.version;
+        lock(&version.blockers).remove(&self.id);
         let mut holders = lock(&version.holders);
         holders.remove(&self.id);
         if holders.is_empty() && (version.end.reason().is_some() || version.superseded.is_cancelled()) {
@@ -156,6 +177,9 @@ impl LoginVersion {
             end: EndSignal::default(),
             holders: Mutex::default(),
             next_holder: AtomicU64::new(0),
+            blockers: Mutex::default(),
+            was_accepted: AtomicBool::new(false),
+            was_refused: AtomicBool::new(false),
             released,
         })
     }
@@ -170,6 +194,17 @@ impl LoginVersion {
     pub fn holder_summary(&self) -> Option<(usize, Arc<Caller>)> {
         let holders = lock(&self.holders);
         holders.values().next().map(|first| (holders.len(), Arc::clone(first)))
+    }
+
+    /// Why the oldest holder that has given a reason cannot move.
+    pub fn blocker(&self) -> Option<String> {
+        lock(&self.blockers).values().next().cloned()
+    }
+
+    /// Whether an HTTP upstream has accepted this version. One success outweighs any 401, which may concern only a path.
+    pub fn works_over_http(&self) -> Option<bool> {
+        let was_accepted = self.was_accepted.load(Ordering::Relaxed);
+        (was_accepted || self.was_refused.load(Ordering::Relaxed)).then_some(was_accepted)
     }
 
     /// Whether this version can be used if the login in `fields` fails. It must be another user at the same servers.

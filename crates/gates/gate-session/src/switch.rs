@@ -161,6 +161,44 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_key_that_an_http_upstream_refuses_is_not_acknowledged_until_it_works() {
+        let (fixture, mut pending) = (TestGate::ready(listener()).await, PendingAcks::default());
+        let (gate, session) = (&fixture.gate, fixture.admit().await.unwrap());
+        session.login().await.unwrap().unwrap().record_response(200);
+        pending.apply_event(gate, &event(1, CredentialRotated, 2));
+        fixture.complete_fetch(2).await;
+        assert_eq!(pending.next_enforced_range(gate), None, "no request has tested the key");
+
+        let (login, later) =
+            (session.login().await.unwrap().unwrap(), Instant::now() + Duration::from_secs(1));
+        for status in [401, 404, 500] {
+            login.record_response(status);
+            assert_eq!(pending.next_enforced_range(gate), None);
+            assert!(pending.unreported_failure(gate, later).unwrap().1.contains("401"));
+        }
+        login.record_response(200);
+        assert_eq!(
+            (pending.next_enforced_range(gate), pending.basis_of(&(1..=1))),
+            (Some(1..=1), "pool-closed")
+        );
+    }
+
+    #[tokio::test]
+    async fn what_keeps_a_connection_on_the_old_login_is_reported_but_is_no_failure() {
+        let (fixture, mut pending) = (TestGate::ready(listener()).await, PendingAcks::default());
+        let (gate, session) = (&fixture.gate, fixture.admit().await.unwrap());
+        let old = session.login().await.unwrap().unwrap();
+        pending.apply_event(gate, &event(1, CredentialRotated, 2));
+        fixture.complete_fetch(2).await;
+        old.set_blocker("it has an advisory lock");
+        let later = Instant::now() + Duration::from_secs(3);
+        assert!(pending.unreported_blocker(gate, later).unwrap().1.contains("it has an advisory lock"));
+        assert_eq!(pending.unreported_failure(gate, later), None);
+        drop(old);
+        assert_eq!(pending.unreported_blocker(gate, later), None);
+    }
+
+    #[tokio::test]
     async fn only_a_replaced_login_ends_at_overlap_max() {
         let fixture = TestGate::ready(listener()).await;
         let session = fixture.admit().await.unwrap();

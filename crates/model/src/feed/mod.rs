@@ -1,6 +1,7 @@
 //! The feed: numbered events, revocations, and consumers' acknowledgements.
 
 pub(crate) mod backlog;
+pub mod blocker;
 pub mod budget;
 pub mod delivery;
 pub mod event;

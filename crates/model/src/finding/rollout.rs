@@ -164,6 +164,14 @@ impl FindingSearch<'_> {
         if awaited.is_empty() {
             return "Check that it is running and can reach Revolve.".to_owned();
         }
+        let blocked = self.state.instances_of(&consumer.name).find(|(name, row)| {
+            let has_blocker = row.status.program == 0 && !row.problem.is_empty();
+            has_blocker && running.contains(name) && !row.status.is_gone(self.now)
+        });
+        if let Some((name, row)) = blocked {
+            let reason = quote(&format!("Instance `{name}` reports"), &sanitize_line(&row.problem));
+            return format!("Revolve is waiting for {}.{reason}", awaited.join(", and for "));
+        }
         if consumer.settings.gate {
             return format!(
                 "Revolve is waiting for {}. A running gate waits while a connection cannot move to the \

@@ -317,6 +317,7 @@ fn is_routine(logged: &LoggedCommand) -> bool {
                 | Command::ConnectInstance(_)
                 | Command::ConfirmConnections(_)
                 | Command::ReportInstanceState(_)
+                | Command::ReportBlocker(_)
                 | Command::ReportDelivery(_)
                 | Command::RecordAccounts(_)
                 | Command::RecordHealth(_)

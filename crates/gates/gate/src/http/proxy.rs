@@ -275,6 +275,9 @@ impl HttpProxy {
             .map_err(ForwardError::Aborted)?
             .ok_or_else(|| upstream_error("the upstream did not respond in time"))?;
         let response = response.map_err(ForwardError::Upstream)?;
+        if let Some(login) = login {
+            login.record_response(response.status().as_u16());
+        }
         if response.status().is_informational() {
             return Err(upstream_error("the upstream switched to another protocol"));
         }

@@ -207,6 +207,9 @@ impl RemoteServer {
                 response = request.send() => response.map_err(|error| self.connection_refusal(error))?,
                 refusal = login_ended(login.as_ref()) => return Err(refusal),
             };
+            if let Some(login) = &login {
+                login.record_response(response.status().as_u16());
+            }
             let login_rejected = || unavailable("the server rejected the gate's login");
             match (response.status(), &login) {
                 (StatusCode::UNAUTHORIZED, Some(old)) if !is_retry => {

@@ -114,7 +114,7 @@ fn rows_and_commands_of_level_6_keep_their_numbers_and_fields() {
     let versions = || [(name("db"), 2)].into();
     let reader = ReportInstance { consumer: consumer(), instance: instance(), credentials: Vec::new() };
     let report = StateReport { sequence: 3, state: S::Down, wants_restart: true };
-    let commands: [Command; 4] = [
+    let commands: [Command; 5] = [
         ConnectInstance { reader, connection: C::Stream(4), program: 5, replays_feed: true }.into(),
         ConfirmConnections { connections: [(consumer(), vec![(instance(), C::Polling, true)])].into() }
             .into(),
@@ -128,6 +128,8 @@ fn rows_and_commands_of_level_6_keep_their_numbers_and_fields() {
         }
         .into(),
         ForgetInstances { consumer: consumer(), reason: "r".into() }.into(),
+        crate::command::ReportBlocker { consumer: consumer(), instance: instance(), reason: problem() }
+            .into(),
     ];
     let mut text = String::new();
     for command in commands {

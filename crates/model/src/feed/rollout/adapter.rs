@@ -108,6 +108,10 @@ impl State {
             return;
         }
         let key = (name.clone(), instance.to_owned());
+        let has_blocker = |row: &RunningInstance| row.status.program == 0 && !row.problem.is_empty();
+        if *receipt == Receipt::Enforced && self.instances().get(&key).is_some_and(has_blocker) {
+            self.feed.instances.update(&key, |row| row.problem.clear());
+        }
         let row = self.instances().get(&key).filter(|row| row.status.program == 0);
         let Some((consumer, row)) = self.consumers().get(name).zip(row) else { return };
         let state = match receipt {

@@ -26,8 +26,13 @@ pub use checkpoint::sign_snapshot;
 pub(crate) use connections::InstanceConnections;
 use document::FieldError;
 use model::{
-    access::token::Role, caps, command::ConsumerAck, evidence::AckBasis, feed::budget::InstanceConnection,
-    name::ConsumerName, refusal::Code,
+    access::token::Role,
+    caps,
+    command::{ConsumerAck, ReportBlocker},
+    evidence::AckBasis,
+    feed::budget::InstanceConnection,
+    name::ConsumerName,
+    refusal::Code,
 };
 pub use poll::PollOptions;
 pub(crate) use poll::PollResult;
@@ -116,7 +121,8 @@ impl FeedHandler {
         request: Request<PollOptions>,
     ) -> Result<(v1::Snapshot, String), Status> {
         let (call, view) = self.authorize_reader(&request, |options| &options.watch).await?;
-        poll::get_snapshot(&call, &view).await.map_err(|error| call.error_status(&error))
+        let is_pool = instance::followed_credentials(&request).is_some();
+        poll::get_snapshot(&call, &view, is_pool).await.map_err(|error| call.error_status(&error))
     }
 
     async fn authorize_reader<M>(
@@ -261,6 +267,13 @@ async fn acknowledge_events(
         let covers_earlier = is_enforced && snapshot::spans_restore(&state, range.first, range.last);
         (if covers_earlier { 1 } else { range.first }, range.last)
     });
+    let has_blocker = request.stage() == v1::ReceiptStage::Received && !request.detail.is_empty();
+    let blocker =
+        (has_blocker && !instance.is_empty() && state.has_restart_budget()).then(|| ReportBlocker {
+            consumer: consumer.clone(),
+            instance: instance.clone(),
+            reason: request.detail.clone(),
+        });
     let acknowledgement = ConsumerAck {
         consumer,
         basis: if has_basis { AckBasis::from_detail(&request.detail) } else { AckBasis::Unstated },
@@ -276,6 +289,12 @@ async fn acknowledge_events(
         }
         _ => call.context.feed_batches.acknowledge(acknowledgement, instance).await?,
     };
+    // The receipt is committed, so a reason that cannot be recorded must not fail the call.
+    if let Some(blocker) = blocker
+        && let Err(error) = call.propose(blocker).await
+    {
+        tracing::debug!(%error, "failed to record why an instance is waiting");
+    }
     Ok(v1::AcknowledgeResponse { enforced_up_to })
 }
 

@@ -231,6 +231,7 @@ impl ProxyConnection {
             let Caller { listener, task, .. } = &**self.relay.guard.session.caller();
             let (login, pid) = (self.login.username(), self.backend.process_id());
             tracing::warn!(listener, task, login, pid, "a connection keeps its old login: {reason}");
+            self.login.set_blocker(reason);
             reason.clone_into(&mut self.moves.logged_reason);
         }
     }

@@ -127,3 +127,25 @@ fn the_overlap_is_not_extended_where_closing_connections_cannot_end_it() {
         assert_eq!(machine.stage(id), RotationStage::Quarantined);
     }
 }
+
+#[test]
+fn the_finding_about_a_late_gate_names_its_blocker_without_halting_the_rollout() {
+    use crate::{
+        command::{ReportBlocker, ReportInstance},
+        finding::Kind,
+        resource::notification::ResourceSelector,
+    };
+    let (mut machine, id) = draining(Level::SIXTH, &[]);
+    let consumer = consumer("edge", true).name;
+    let reader = ReportInstance { consumer: consumer.clone(), instance: "a".into(), credentials: Vec::new() };
+    for _ in 0..30 {
+        machine.wait(Span::minutes(1));
+        machine.ok(reader.clone());
+    }
+    machine.ok(ReportBlocker { consumer, instance: "a".into(), reason: "it has an advisory lock".into() });
+    let findings =
+        machine.state.findings_of_kinds(Kind::ALL, &ResourceSelector::default(), machine.now, &[].into());
+    assert!(findings.iter().any(|it| it.text.contains("it has an advisory lock")), "{findings:?}");
+    assert!(findings.iter().all(|it| it.kind != Kind::RolloutHalted), "{findings:?}");
+    assert_eq!(machine.stage(id), RotationStage::Drain);
+}
