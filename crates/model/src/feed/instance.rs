@@ -48,7 +48,7 @@ pub struct RunningInstance {
     /// The version of each credential that it has reported to hold.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub versions: BTreeMap<CredentialName, u32>,
-    /// Why it is down, in its own words.
+    /// Why it is down, or has not enforced its events yet, in its own words.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub problem: String,
     /// Whether its program listens on a socket. A new replica of that program then has to do so before it serves.
