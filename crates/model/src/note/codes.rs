@@ -154,6 +154,8 @@ note_codes! {
     IdlePasswordMayBeSet "the holder may have set a password for `{user}`, the idle user of `{name}`, and Revolve has no \
         value to test. Unless an application uses that user, disable it at the target and close its sessions. \
         Otherwise rotate `{name}`, which replaces that password",
+    IdleUserDisabled "the holder could set a password for `{user}`, the idle user of `{name}`, so Revolve disables that \
+        user and closes its sessions",
     ManagedAccessChanged "{change}; this concerns only logins that Revolve manages",
     UnmanagedAccessChanged "{change}: {advice}",
     MoreNotListed "{count} more are not listed: check the target's log",

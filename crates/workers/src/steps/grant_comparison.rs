@@ -13,7 +13,7 @@ use model::{
 };
 use provider_sdk::{
     Fault, Login, Probe, Provider, TEMPORARY_PREFIX,
-    access_report::{ANYONE, AccessFact, AccessQuery, AccessReport},
+    access_report::{ANYONE, AccessFact, AccessQuery, AccessReport, PASSWORD_KEY_PREFIX},
 };
 use sha2::{Digest as _, Sha256};
 
@@ -95,6 +95,7 @@ pub(super) async fn compare(
                 "users, memberships and privileges, because they were not recorded at the start".to_owned(),
             );
         }
+        comparison.changed_passwords = list_changed_passwords(grant, baseline, &report);
         let mut changes = list_changes(grant, baseline, report);
         if changes.iter().any(|change| !change.beneficiaries.is_empty()) {
             tokio::time::sleep(CONFIRMATION_PAUSE).await;
@@ -134,6 +135,17 @@ fn known_facts<'a>(
 ) -> Option<&'a BTreeSet<u64>> {
     let is_comparable = grant.id.is_lease() || baseline.marker.is_some() == report.marker.is_some();
     if is_comparable { baseline.facts.as_ref() } else { None }
+}
+
+fn list_changed_passwords(
+    grant: &GrantContext,
+    baseline: &AccessBaseline,
+    report: &AccessReport,
+) -> BTreeSet<String> {
+    let Some(known) = known_facts(grant, baseline, report) else { return BTreeSet::new() };
+    let is_new_password = |key: &str| key.starts_with(PASSWORD_KEY_PREFIX) && !known.contains(&digest(key));
+    let changed = report.facts.iter().filter(|fact| fact.key.as_deref().is_some_and(is_new_password));
+    changed.flat_map(|fact| fact.beneficiaries.clone()).collect()
 }
 
 fn list_changes(grant: &GrantContext, baseline: &AccessBaseline, report: AccessReport) -> Vec<AccessChange> {

@@ -4,8 +4,9 @@
 //!   nothing has none.
 //! - Once the user's sessions are closed, a worker compares the target with that baseline.
 //! - A managed password that worked at the start and no longer does is revoked, which closes its sessions and replaces it.
-//! - Whatever gives access to a login that Revolve does not manage for the grant's team is a leftover. So are a password
-//!   that may have been set on a credential's idle user, and a user that cannot be removed. Each is a critical finding.
+//! - A credential's idle user whose password may have been set is disabled, unless an application may need it.
+//! - Whatever gives access to a login that Revolve does not manage for the grant's team is a leftover. So are such an idle
+//!   user that stays enabled, and a user that cannot be removed. Each is a critical finding.
 
 use std::collections::BTreeSet;
 
@@ -45,6 +46,9 @@ pub struct GrantHistory {
     pub changes: Vec<Note>,
     pub not_compared: Vec<Note>,
     pub leftovers: Vec<Note>,
+    /// The managed logins of the baseline that had never had a session when they were recorded. A later session may be the
+    /// holder's.
+    pub unused_logins: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,6 +70,8 @@ pub struct AccessComparison {
     pub tests: Vec<ValueTest>,
     /// The enabled logins whose passwords the role can change, and which could be neither read nor tested.
     pub hidden_passwords: BTreeSet<String>,
+    /// The logins whose password hashes differ from the baseline.
+    pub changed_passwords: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -179,28 +185,41 @@ impl State {
         }
     }
 
-    /// The users of credentials that have no value to test, and whose passwords may have been changed. They are not
-    /// disabled on that suspicion, because an application may still use a password from before the adoption.
-    fn exposed_idle_users(
-        &self,
+    /// Whether the surveys have covered this user of a credential, and never saw a session of it.
+    fn was_never_used(&self, grant: &Grant, login: &str) -> bool {
+        let credential = self.managing_credential(grant, login).and_then(|name| self.credentials().get(name));
+        let account = credential.and_then(|it| self.accounts().get(&(it.target.clone(), login.to_owned())));
+        account.is_some_and(|account| account.clients.is_empty())
+    }
+
+    /// Disables the users of credentials that have no value to test, and whose passwords may have been changed. A user that
+    /// an application may still need is only reported. Returns the notes about the former and about the latter.
+    fn close_idle_users(
+        &mut self,
         grant: &Grant,
         baseline: &AccessBaseline,
         comparison: &AccessComparison,
-    ) -> Vec<Note> {
+    ) -> (Vec<Note>, Vec<Note>) {
         let versions = self.managed_versions(grant, &baseline.logins);
-        let mut notes = Vec::new();
-        for login in &baseline.logins {
-            let is_idle = versions.iter().all(|version| version.principal != *login);
-            let may_be_changed = comparison.hidden_passwords.contains(login)
-                || comparison.changes.iter().any(|change| change.beneficiaries == [login.as_str()]);
-            if is_idle
-                && may_be_changed
-                && let Some(name) = self.managing_credential(grant, login)
-            {
-                notes.push(note!(IdlePasswordMayBeSet, login, name));
+        let tested: BTreeSet<String> = versions.iter().map(|version| version.principal.clone()).collect();
+        let (mut disabled, mut leftovers) = (Vec::new(), Vec::new());
+        for login in baseline.logins.difference(&tested) {
+            let Some(name) = self.managing_credential(grant, login).cloned() else { continue };
+            let is_changed = comparison.changed_passwords.contains(login);
+            // Until a credential has a value, its users are like any other login whose password cannot be compared.
+            let is_suspect = comparison.hidden_passwords.contains(login)
+                && self.credentials().get(&name).is_some_and(|it| it.current.is_some());
+            if !is_changed && !is_suspect {
+                continue;
+            }
+            let is_unused = grant.history.as_ref().is_some_and(|it| it.unused_logins.contains(login));
+            if (is_changed || is_unused) && self.disable_idle_user(&name, login) {
+                disabled.push(note!(IdleUserDisabled, login, name));
+            } else {
+                leftovers.push(note!(IdlePasswordMayBeSet, login, name));
             }
         }
-        notes
+        (disabled, leftovers)
     }
 
     pub(super) fn record_grant_observation(
@@ -211,7 +230,10 @@ impl State {
         grant.progress.attempt = None;
         match observation {
             GrantObservation::Baseline { baseline, warnings } => {
+                let mut unused = baseline.logins.clone();
+                unused.retain(|login| self.was_never_used(&grant, login));
                 let history = grant.history_mut();
+                history.unused_logins.extend(unused);
                 history.baseline = Some(baseline.clone());
                 add_lines(&mut history.warnings, warnings.iter().cloned().map(Note::Text));
             }
@@ -247,7 +269,9 @@ impl State {
                 note!(PasswordMayBeChanged, user, name, number)
             });
         }
-        leftovers.extend(self.exposed_idle_users(grant, &baseline, comparison));
+        let (disabled, exposed) = self.close_idle_users(grant, &baseline, comparison);
+        changes.extend(disabled);
+        leftovers.extend(exposed);
         for AccessChange { description, advice, beneficiaries } in &comparison.changes {
             if beneficiaries.is_empty() {
                 changes.push(Note::Text(description.clone()));

@@ -10,7 +10,7 @@ use crate::{
     note::note,
     process::{
         attempt::{PlaceObservation, PlaceStatus, VersionObservation},
-        rotation::Rotation,
+        rotation::{Rotation, RotationCause, RotationOrder},
     },
     resource::credential::{Credential, Version, VersionState},
 };
@@ -117,6 +117,29 @@ impl State {
         rotation.inherited.sort();
         rotation.inherited.dedup();
         self.write_rotation(rotation);
+    }
+
+    /// Disables an inherited user beside a working current version, and closes its sessions. Returns `false` if a rotation
+    /// or an application may need the user.
+    pub(crate) fn disable_idle_user(&mut self, name: &CredentialName, user: &str) -> bool {
+        let Some(credential) = self.credentials().get(name) else { return false };
+        if let Some(rotation) = credential.rotation.and_then(|id| self.rotations().get(&id)) {
+            return rotation.inherited.iter().any(|it| it == user);
+        }
+        let may_disable = credential.current.is_some()
+            && !self.is_current_refused(credential)
+            && !credential.is_admin_of_own_target()
+            && self.lost().get(name).is_none()
+            && self.inherited_users(credential).iter().any(|it| it == user);
+        if !may_disable {
+            return false;
+        }
+        let policy = self.rotation_policy_of(name);
+        let id = self.start_rotation(name, RotationCause::Revoked, RotationOrder::RevokeOnly, policy);
+        let Some(rotation) = self.rotations().get(&id).cloned() else { return false };
+        let inherited = vec![user.to_owned()];
+        self.write_rotation(Rotation { from: None, retiring: Vec::new(), inherited, ..rotation });
+        true
     }
 
     /// Raises a finding for each inherited login that a worker could not disable.

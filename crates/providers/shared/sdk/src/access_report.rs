@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 /// In [`AccessFact::beneficiaries`], marks a change that always needs a person's decision.
 pub const ANYONE: &str = "*";
+/// Starts the [`AccessFact::key`] of a login's password.
+pub const PASSWORD_KEY_PREFIX: &str = "password ";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct AccessQuery {

@@ -159,6 +159,18 @@ fn an_idle_user_whose_password_may_have_been_set_is_disabled_unless_an_applicati
 }
 
 #[test]
+fn an_idle_user_whose_password_was_changed_is_disabled_even_if_it_was_in_use() {
+    let logins = ["orders_b".to_owned()];
+    let mut machine = Machine::alternating();
+    machine.ok(RaiseLevel { to: Level::SIXTH });
+    record_clients(&mut machine, "orders_b", &["host"]);
+    let mut machine = ending(machine, AccessBaseline { logins: logins.clone().into(), ..Default::default() });
+    let changed = AccessComparison { changed_passwords: logins.clone().into(), ..access_for("orders_b") };
+    observe(&mut machine, Step::Sever, GrantObservation::Compared(changed));
+    assert_eq!(machine.rotation(machine.credential().rotation.unwrap()).inherited, logins);
+}
+
+#[test]
 fn a_privilege_for_an_idle_user_is_not_taken_for_a_new_password() {
     let baseline = AccessBaseline { logins: ["orders_b".to_owned()].into(), ..Default::default() };
     let mut machine = ending(Machine::alternating(), baseline);
