@@ -45,7 +45,7 @@ struct CredentialVersions {
     unlisted_version: Option<u32>,
     /// When connections were last closed at `overlapMax`.
     closed_at: Option<Instant>,
-    /// When `current` replaced a version that worked at an HTTP upstream.
+    /// When `current` replaced another version, if the credential is used at an HTTP upstream.
     replaced_http_key_at: Option<Instant>,
 }
 
@@ -289,7 +289,9 @@ impl TrackedCredential {
             return;
         }
         tracing::info!(credential = self.name, version = number, "new connections use this version");
-        let replaces_http_key = state.current.as_ref().is_some_and(|old| old.works_over_http() == Some(true));
+        let is_http_key =
+            |old: &Arc<LoginVersion>| state.replaced_http_key_at.is_some() || old.works_over_http().is_some();
+        let replaces_http_key = state.current.as_ref().is_some_and(is_http_key);
         state.replaced_http_key_at = replaces_http_key.then(Instant::now);
         if let Some(old) =
             state.current.replace(LoginVersion::new(number, fields, Arc::clone(&self.progress)))
