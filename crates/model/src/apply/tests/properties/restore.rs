@@ -203,7 +203,8 @@ fn revocations_may_be_lacking_only_until_a_lossy_restore_is_confirmed() {
         let entries = std::iter::empty::<Result<LedgerEntry, crate::ledger::LedgerChainError>>();
         machine.state.restore(entries, &params).unwrap();
         assert_eq!(machine.state.may_lack_revocations(), is_from_archive || accepts_loss);
-        machine.ok(crate::command::ConfirmRestore { reason: "checked".into() });
+        let command = ConfirmRestore { reason: "checked".into() }.into();
+        machine.state.apply(&StampedCommand { at: machine.now, actor: "operator".into(), command }).unwrap();
         assert!(!machine.state.may_lack_revocations());
     }
 }
