@@ -122,8 +122,6 @@ pub struct ProofContext {
     pub expects_replacement: bool,
     /// A recent request for a key has an unknown outcome, so a key that no version records may be Revolve's.
     pub may_have_lost_key: bool,
-    /// The account exists only for a test, so nobody else creates keys there. A cluster never assumes that.
-    pub is_test_account: bool,
     /// A restore has lost the value that applications may still be using.
     pub is_current_lost: bool,
     /// The versions to retire whose values are erased, and that were found enabled again.

@@ -17,7 +17,8 @@ use model::{
 };
 use provider_conformance::ApplicationSession;
 use provider_sdk::{
-    Capabilities, Fault, KeyRights, KeyRules, Login, Material, Password, Probe, Provider, store::Store,
+    Capabilities, Fault, KeyRights, KeyRules, Login, Material, Password, Probe, Provider, RetireRequest,
+    store::Store,
 };
 use workers::{
     DataKey, RealTools, StepTask, StepTools,
@@ -227,6 +228,9 @@ impl<'a> SweptCredential<'a> {
                 }
                 self.check_current(step).await;
             }
+            if matches!(outcome, StepOutcome::Failed { .. }) {
+                Box::pin(self.delete_unmarked_keys(&outcome.to_string())).await;
+            }
             match &outcome {
                 StepOutcome::Unfinished(UnfinishedStep::Placeholder(key)) => self.placeholder = Some(key.clone()),
                 StepOutcome::Failed { .. } | StepOutcome::Unknown { .. } | StepOutcome::Unfinished(_) => failures += 1,
@@ -235,6 +239,28 @@ impl<'a> SweptCredential<'a> {
             Err(format!("{outcome}, after {:?}", self.failed))
         })
         .await
+    }
+
+    /// Deletes the lost keys that a failure names, as a person has to at a service without marks.
+    async fn delete_unmarked_keys(&mut self, failure: &str) {
+        if !failure.contains("that Revolve has no record of") {
+            return;
+        }
+        let (provider, request) = (self.sweep.provider(), format!("{CREDENTIAL}-{}", self.next_version));
+        for account in self.sweep.strategy.usernames() {
+            if provider.issuer().find_marked_keys(account, &request).await.unwrap().is_some() {
+                continue;
+            }
+            let keys = provider.issuer().list_keys(account).await.unwrap();
+            for key in keys.iter().filter(|key| failure.contains(&format!("`{}`", key.id))) {
+                if self.rules().keeps_last && keys.len() == 1 {
+                    self.placeholder = Some(PlaceholderKey::Issued { id: key.id.clone() });
+                } else {
+                    let login = Login::new(&key.id, Material::default());
+                    provider.retire(&RetireRequest { login: &login, survivor: None }).await.unwrap();
+                }
+            }
+        }
     }
 
     async fn check_current(&self, step: Step) {
@@ -304,7 +330,6 @@ impl<'a> SweptCredential<'a> {
             proof: ProofContext {
                 keeps_evidence: true,
                 may_have_lost_key: true,
-                is_test_account: true,
                 now: now(),
                 versions: retiring.iter().map(|it| (it.number, evidence.clone())).collect(),
                 recorded_rights: self.rights.clone(),

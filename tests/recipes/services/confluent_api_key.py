@@ -20,12 +20,14 @@ class Mock(NamedKeyService):
         if self.variant == "cluster":
             self.params |= {"cluster_id": "lkc-shop", "environment_id": "env-shop", "cluster_url": f"{self.url}/"}
         self.unsynced: set[Key] = set()
+        self.descriptions: dict[Key, str] = {}
 
     def describe(self, key: Key, **extra: str) -> Json:
         resources = {"revolve": "cloud", "another cluster": "lkc-other"}
         links = {"related": self.url, "resource_name": "crn://confluent.cloud"}
         spec = {
             "display_name": key.name,
+            "description": self.descriptions.get(key, ""),
             "owner": links | {"id": "sa-other" if key.owner == "another owner" else "sa-shop"},
             "resource": links | {"id": resources.get(key.owner, self.params.get("cluster_id", "cloud"))},
         }
@@ -72,6 +74,7 @@ class Mock(NamedKeyService):
         spec = request.json["spec"]
         assert (spec["owner"]["id"], spec.get("resource", {}).get("id")) == ("sa-shop", self.params.get("cluster_id"))
         key = self.create_key(spec["display_name"])
+        self.descriptions[key] = spec["description"]
         # Keys take a while to work. The first one is refused once.
         if self.variant == "cloud" and len(self.keys_of(key.owner)) == 1:
             self.unsynced.add(key)

@@ -16,6 +16,7 @@ class Mock(GitLabService, TargetService):
 
     def set_up(self) -> None:
         super().set_up()
+        self.descriptions: dict[Key, str] = {}
         self.params |= {"scopes": "read_repository, read_registry", "role": "developer"}
         self.own_expiry = (time.time() // DAY + 20) * DAY
         self.own_key = self.add_token("revolve", ["api"], self.own_expiry)
@@ -32,7 +33,8 @@ class Mock(GitLabService, TargetService):
 
     def describe(self, key: Key) -> Json:
         level = key.rights[1] if key.rights else MAINTAINER
-        return super().describe(key) | {"name": key.name or key.owner, "access_level": level}
+        details = {"name": key.name or key.owner, "description": self.descriptions.get(key), "access_level": level}
+        return super().describe(key) | details
 
     def verify(self) -> None:
         assert self.own_key.is_active
@@ -51,6 +53,7 @@ class Mock(GitLabService, TargetService):
         if request.json["access_level"] > MAINTAINER:
             raise gitlab_error(400, "Bad request - Access level of the token can't be greater than that of its creator")
         key = self.add_token(request.json["name"], request.json["scopes"], parse_expiry(request))
+        self.descriptions[key] = request.json["description"]
         key.rights = (sorted(request.json["scopes"]), request.json["access_level"])
         assert "role" not in self.params or key.rights == (["read_registry", "read_repository"], 30)
         return Response(201, self.describe(key) | {"token": key.secret})

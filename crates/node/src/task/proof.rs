@@ -31,7 +31,6 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
         revoked: revoked.map(|version| version.number).collect(),
         expects_replacement: open_rotation.is_some_and(|open| open.order == RotationOrder::RevokeFirst),
         may_have_lost_key: state.may_have_lost_key(rotation),
-        is_test_account: false,
         is_current_lost: state.lost().get(&credential.name).is_some(),
         revived: revived.map(EndedLogin::from).collect(),
         recorded_rights: state.recorded_rights(&credential.name).cloned(),

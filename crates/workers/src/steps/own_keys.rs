@@ -2,7 +2,8 @@
 //!
 //! - A key that no version records is Revolve's if it has the mark of Revolve's request, and has never been used.
 //! - A recorded id is enough, unless it is a number. A restore of the service sets its counter back, so the next key
-//!   that anyone creates can get that number. The key must then have the mark, or the version's value must still work.
+//!   that anyone creates can get that number. The key must then have the mark, or the version's value must still work
+//!   or lead to it.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -43,7 +44,7 @@ pub(super) async fn find_lost(
     }
     let marked = none_if_unknown(provider.issuer().find_marked_keys(account, idempotency_key).await)?;
     for key in unrecorded {
-        let is_own = marked.as_ref().map_or(rotation.proof.is_test_account, |ids| ids.contains(&key.id));
+        let is_own = marked.as_ref().is_some_and(|ids| ids.contains(&key.id));
         // Nobody has the secret of a lost key.
         if is_own && !has_been_used(key, provider).await? {
             lost.push(key.id.clone());
@@ -85,7 +86,7 @@ pub(super) async fn reason_to_keep(
     let login = &version.login;
     // A refusal proves nothing about a value that may not have started to work.
     let is_testable = rules.usable_after == Span(0) && !rules.replaces_in_place && !rules.rotates_itself;
-    if !is_testable || !may_be_reused(rotation, &login.principal) {
+    if !is_testable || !may_be_reused(&login.principal) {
         return Ok(None);
     }
     if !login.material.is_empty()
@@ -93,7 +94,27 @@ pub(super) async fn reason_to_keep(
     {
         return Ok(None);
     }
-    describe_unmarked(rotation, &login.principal, version.number, rules, provider).await
+    let reason = describe_unmarked(rotation, &login.principal, version.number, rules, provider).await?;
+    if reason.is_some() && is_found_by_value(rotation, login, provider).await {
+        return Ok(None);
+    }
+    Ok(reason)
+}
+
+/// Whether a search for the value finds its id. A key can be refused only for now, as while its account is locked.
+async fn is_found_by_value(rotation: &RotationContext, login: &Login, provider: &dyn Provider) -> bool {
+    if login.material.is_empty() {
+        return false;
+    }
+    for account in rotation.strategy.usernames() {
+        // With the account as its principal, the login is looked up by its value alone.
+        let value = Login::new(account, login.material.clone());
+        let found = provider.issuer().identify_key(account, &value).await;
+        if matches!(found, Ok(Some(key)) if key.id == login.principal) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Like [`reason_to_keep`], for a version whose value is erased.
@@ -103,15 +124,15 @@ pub(super) async fn reason_to_keep_revived(
     rules: KeyRules,
     provider: &dyn Provider,
 ) -> Result<Option<String>, Fault> {
-    if !may_be_reused(rotation, &login.principal) {
+    if !may_be_reused(&login.principal) {
         return Ok(None);
     }
     describe_unmarked(rotation, &login.principal, login.version, rules, provider).await
 }
 
-fn may_be_reused(rotation: &RotationContext, principal: &str) -> bool {
+fn may_be_reused(principal: &str) -> bool {
     let id = principal.rsplit_once('/').map_or(principal, |(_, id)| id);
-    id.parse::<u64>().is_ok() && !rotation.proof.is_test_account
+    id.parse::<u64>().is_ok()
 }
 
 /// Describes the key with this id, unless it is gone, has expired, or has the mark of the version's request.

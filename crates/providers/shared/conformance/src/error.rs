@@ -39,6 +39,8 @@ pub(crate) enum CheckError {
     UnrecordedIgnored { principal: String },
     #[error("the error does not name `{principal}`: {error}")]
     UnrecordedNotNamed { principal: String, error: Box<CheckError> },
+    #[error("kept `{}`, which may be someone else's: check, and delete it at the target", .ids.join("`, `"))]
+    UnknownKeys { ids: Vec<String> },
     #[error("{error}, although the rotation failed: {rotation}")]
     LockedOut { error: Box<CheckError>, rotation: Box<CheckError> },
     #[error("no new login after a revocation: {0}")]

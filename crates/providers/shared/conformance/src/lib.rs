@@ -311,7 +311,15 @@ impl ConformanceSuite<'_> {
             return Ok(CheckVerdict::Passed("the lost value was replaced, and is refused".into()));
         }
         // Discard the outcome, as if the response had been lost.
-        drop(trial.try_install(&candidate).await);
+        let lost = trial.try_install(&candidate).await;
+        if let StepOutcome::Issued { principal, .. } = lost
+            && trial.lacks_marks().await?
+        {
+            Box::pin(trial.stop_at_lost_key(candidate, principal)).await?;
+            return Ok(CheckVerdict::Passed(
+                "the key has no mark, so the rotation names it and continues once it is deleted".into(),
+            ));
+        }
         trial.complete(candidate).await?;
         trial.retire_previous().await?;
         let ValueOrigin::Issued = trial.origin()? else {
@@ -456,6 +464,9 @@ async fn check_first_login(trial: &mut TrialRotation<'_>, first_value: Option<&M
 async fn check_interrupted_install(trial: &mut TrialRotation<'_>) -> CheckResult {
     if trial.can_lose_token() {
         return Ok(CheckVerdict::Skipped("an interruption can lose a token that rotates itself".into()));
+    }
+    if trial.lacks_marks().await? {
+        return Ok(CheckVerdict::Skipped("keys have no mark, so a person has to delete a lost one".into()));
     }
     for delay_ms in INTERRUPT_AFTER_MS {
         let candidate = trial.prepare().await?;

@@ -50,6 +50,8 @@ pub(super) struct TrialRotation<'a> {
     pub(super) rights: Option<KeyRights>,
     former_user: Option<String>,
     placeholder: Option<PlaceholderKey>,
+    /// The ids of the keys that the target has issued to this test.
+    issued_ids: Vec<String>,
     /// Whether steps wait for the delays that the target declares.
     pub(super) awaits_delays: bool,
     next_version: u32,
@@ -70,6 +72,7 @@ impl<'a> TrialRotation<'a> {
             rights: None,
             former_user: None,
             placeholder: None,
+            issued_ids: Vec::new(),
             awaits_delays: true,
             next_version: 1,
             session: None,
@@ -159,7 +162,7 @@ impl<'a> TrialRotation<'a> {
     pub(super) async fn interrupt_after(&mut self, delay: Duration, step: Step, candidate: &OpenedVersion) {
         let task = self.task(step, StepSubject::Rotation(self.rotation(Some(candidate), &[])));
         if let Ok(outcome) = timeout(delay, steps::step(&task, &*self.suite.tools)).await {
-            self.messages.push(outcome.to_string());
+            self.record(&outcome);
         } else if candidate.login.material.is_empty() {
             // The cluster also backs off before it has another value issued.
             sleep(Duration::from_millis(model::caps::LOST_ATTEMPT_BACKOFF.0)).await;
@@ -429,7 +432,6 @@ impl<'a> TrialRotation<'a> {
             proof: ProofContext {
                 keeps_evidence: true,
                 may_have_lost_key: true,
-                is_test_account: true,
                 now: now(),
                 versions: self.evidence.clone(),
                 recorded_rights: self.rights.clone(),
@@ -521,8 +523,17 @@ impl<'a> TrialRotation<'a> {
         let outcome = timeout(self.suite.step_timeout, steps::step(task, tools)).await;
         let outcome =
             outcome.unwrap_or_else(|_| steps::timeout_outcome(task, tools, self.suite.step_timeout));
-        self.messages.push(outcome.to_string());
+        self.record(&outcome);
         outcome
+    }
+
+    fn record(&mut self, outcome: &StepOutcome) {
+        self.messages.push(outcome.to_string());
+        if let StepOutcome::Issued { principal: id, .. }
+        | StepOutcome::Unfinished(UnfinishedStep::Placeholder(PlaceholderKey::Issued { id })) = outcome
+        {
+            self.issued_ids.push(id.clone());
+        }
     }
 }
 

@@ -106,8 +106,7 @@ impl TrialRotation<'_> {
             || self.find_revived(&ended).await?.is_none_or(|enabled| enabled.is_empty());
         if self.origin()? == ValueOrigin::Issued {
             // No service takes a deleted key back on request, so another one stands in for it.
-            old.login = provider.issuer().issue_key(&self.issue_request()).await?.login;
-            self.secrets.push(old.login.material.clone());
+            self.issue_stand_in(&mut old).await?;
         } else {
             let request = InstallRequest {
                 current: Some(current),
@@ -146,10 +145,20 @@ impl TrialRotation<'_> {
             self.retire(&old).await?;
             return Err(CheckError::RevivalUnnoticed { principal: login.principal });
         }
+        Box::pin(self.end_revived(old, found)).await
+    }
+
+    /// Ends a login that is back, without using its value.
+    async fn end_revived(&mut self, old: OpenedVersion, found: Vec<EndedLogin>) -> CheckResult {
         let mut rotation = self.rotation(None, &[]);
         rotation.proof.revived = found;
         rotation.proof.versions.entry(old.number).or_default().accepted.insert(String::new(), super::now());
-        for step in [Step::Retire, Step::Sever, Step::ProveRefused] {
+        let retired = self.run_rotation_step(Step::Retire, rotation.clone()).await?;
+        if has_status(&retired, PlaceStatus::NotReached) && self.lacks_marks().await? {
+            self.retire(&old).await?;
+            return Ok(CheckVerdict::Skipped(format!("it was noticed, and is left to a person: {retired}")));
+        }
+        for step in [Step::Sever, Step::ProveRefused] {
             self.run_to_completion(step, rotation.clone()).await?;
         }
         self.run_to_completion(Step::ProveRefused, self.rotation(None, &[old])).await?;

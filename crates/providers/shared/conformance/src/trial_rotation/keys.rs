@@ -1,6 +1,6 @@
 //! The parts of the trial that depend on a service's rules for its keys.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use model::process::attempt::{FailureClass, PlaceholderKey, Step, StepOutcome, UnfinishedStep};
 use provider_sdk::{
@@ -160,20 +160,96 @@ impl TrialRotation<'_> {
         }
     }
 
-    /// Removes what the test created. `initial_values` may be in use and are kept. If they are unknown, only
-    /// the tracked versions are retired.
+    /// Issues a key under a new version number, which `version` then has, as if it had never been deleted.
+    pub(super) async fn issue_stand_in(&mut self, version: &mut OpenedVersion) -> Result<(), CheckError> {
+        let (number, provider) = (self.next_version, self.suite.provider(self.suite.access.as_ref())?);
+        self.next_version += 1;
+        let name = self.request_name(number);
+        let request = IssueRequest { idempotency_key: &name, ..self.issue_request() };
+        let login = provider.issuer().issue_key(&request).await?.login;
+        self.secrets.push(login.material.clone());
+        self.issued_ids.push(login.principal.clone());
+        let evidence = self.evidence.get(&version.number).cloned().unwrap_or_default();
+        self.evidence.insert(number, evidence);
+        *version = OpenedVersion { number, login };
+        Ok(())
+    }
+
+    /// The idempotency key with which the steps ask for a version's key.
+    fn request_name(&self, version: u32) -> String {
+        format!("{}-{version}", self.name)
+    }
+
+    /// The keys with the mark of the newest version or of the latest candidate. `None` if the target shows no marks.
+    async fn marked_keys(&self) -> Result<Option<BTreeSet<String>>, CheckError> {
+        let provider = self.suite.provider(self.suite.access.as_ref())?;
+        let mut numbers = BTreeSet::from([self.next_version - 1]);
+        numbers.extend(self.versions.last().map(|version| version.number));
+        let mut marked: Option<BTreeSet<String>> = None;
+        for number in numbers {
+            let request = self.request_name(number);
+            for account in self.suite.strategy.usernames() {
+                if let Some(ids) = provider.issuer().find_marked_keys(account, &request).await? {
+                    marked.get_or_insert_default().extend(ids);
+                }
+            }
+        }
+        Ok(marked)
+    }
+
+    /// Whether the target lists keys, but does not show which are Revolve's.
+    pub(crate) async fn lacks_marks(&self) -> Result<bool, CheckError> {
+        if self.origin()? != ValueOrigin::Issued || self.rules().replaces_in_place {
+            return Ok(false);
+        }
+        let has_keys = !self.values_at_target().await?.is_empty();
+        Ok(has_keys && self.marked_keys().await?.is_none())
+    }
+
+    /// Checks that the unmarked key of a lost response stops the rotation. Then deletes it as a person would, and rotates.
+    pub(crate) async fn stop_at_lost_key(
+        &mut self,
+        candidate: OpenedVersion,
+        principal: String,
+    ) -> Result<(), CheckError> {
+        match self.install(candidate).await {
+            Err(error) if error.to_string().contains(&principal) => {}
+            Err(error) => return Err(CheckError::UnrecordedNotNamed { principal, error: Box::new(error) }),
+            Ok(_) => return Err(CheckError::UnrecordedIgnored { principal }),
+        }
+        self.delete_key(principal).await?;
+        self.add_version().await?;
+        self.retire_previous().await?;
+        self.check_one_value().await
+    }
+
+    async fn delete_key(&self, id: String) -> Result<(), CheckError> {
+        let provider = self.suite.provider(self.suite.access.as_ref())?;
+        let login = Login::new(id, Material::default());
+        provider.retire(&RetireRequest { login: &login, survivor: None }).await?;
+        Ok(())
+    }
+
+    /// Removes the keys that the test has created, and names the other new ones. `initial_values` may be in use and are
+    /// kept. If they are unknown, only the tracked versions are retired.
     pub(crate) async fn clean_up(&mut self, initial_values: Option<&[String]>) -> Result<(), CheckError> {
         self.retire_all().await?;
         let Some(initial_values) = initial_values else { return Ok(()) };
-        let provider = self.suite.provider(self.suite.access.as_ref())?;
-        let (kept, mut created): (Vec<_>, Vec<_>) =
-            self.values_at_target().await?.into_iter().partition(|id| initial_values.contains(id));
-        created.pop_if(|_| self.rules().keeps_last && kept.is_empty());
-        for id in created {
-            provider
-                .retire(&RetireRequest { login: &Login::new(id, Material::default()), survivor: None })
-                .await?;
+        let mut appeared = self.values_at_target().await?;
+        let total = appeared.len();
+        appeared.retain(|id| !initial_values.contains(id));
+        if appeared.is_empty() {
+            return Ok(());
         }
-        Ok(())
+        let marked = self.marked_keys().await?.unwrap_or_default();
+        let (mut own, unknown): (Vec<_>, Vec<_>) =
+            appeared.into_iter().partition(|id| self.issued_ids.contains(id) || marked.contains(id));
+        if self.rules().keeps_last && own.len() == total {
+            own.pop();
+        }
+        for id in own {
+            self.delete_key(id).await?;
+        }
+        if unknown.is_empty() { Ok(()) } else { Err(CheckError::UnknownKeys { ids: unknown }) }
     }
 }

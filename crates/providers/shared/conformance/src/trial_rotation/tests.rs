@@ -1,6 +1,6 @@
 //! Runs the suite and single steps against an in-memory service with each of the key rules.
 
-use std::sync::Mutex;
+use std::{collections::BTreeSet, sync::Mutex};
 
 use async_trait::async_trait;
 use model::resource::{credential::Strategy, target::SecretPolicy};
@@ -25,6 +25,9 @@ struct KeyService {
 #[derive(Default)]
 struct ServiceState {
     keys: BTreeMap<String, String>,
+    /// The idempotency key with which each key was issued.
+    marks: BTreeMap<String, String>,
+    hides_marks: bool,
     issued: u32,
     /// This many logins still get the result from before the last change.
     stale_probes: u32,
@@ -165,6 +168,7 @@ impl KeyIssuer for KeyService {
         let id = format!("key-{}", self.state().issued);
         let keeps_id = self.rules.replaces_in_place && !self.rules.rotates_itself;
         let login = self.add_key(if keeps_id { request.account } else { &id });
+        self.state().marks.insert(login.principal.clone(), request.idempotency_key.to_owned());
         if std::mem::take(&mut self.state().loses_next_response) {
             return Err(Fault::response_lost("connection reset"));
         }
@@ -174,6 +178,12 @@ impl KeyIssuer for KeyService {
     async fn list_keys(&self, _: &str) -> Result<Vec<KeyInfo>, Fault> {
         let last_used = self.state().last_used;
         Ok(self.ids().into_iter().map(|id| KeyInfo { last_used, ..id.into() }).collect())
+    }
+
+    async fn find_marked_keys(&self, _: &str, mark: &str) -> Result<Option<BTreeSet<String>>, Fault> {
+        let state = self.state();
+        let marked = state.marks.iter().filter(|(_, it)| *it == mark).map(|(id, _)| id.clone()).collect();
+        Ok((!state.hides_marks).then_some(marked))
     }
 
     async fn identify_key(&self, _: &str, login: &Login) -> Result<Option<KeyInfo>, Fault> {
@@ -205,6 +215,38 @@ async fn the_suite_passes_under_each_rule() {
     assert_passes(ConformanceSuite { strategy, ..in_place(false).suite() }, None).await;
     let service = in_place(true);
     assert_passes(service.suite(), Some(service.add_key("initial"))).await;
+}
+
+#[tokio::test]
+async fn the_suite_deletes_only_its_own_keys_with_and_without_marks() {
+    for hides_marks in [false, true] {
+        let service = KeyService::default();
+        service.state().hides_marks = hides_marks;
+        assert_passes(service.suite(), None).await;
+        assert_eq!(service.ids(), [""; 0]);
+
+        let suite = service.suite();
+        let mut trial = TrialRotation::new(&suite);
+        trial.add_version().await.unwrap();
+        let candidate = trial.prepare().await.unwrap();
+        trial.try_install(&candidate).await;
+        service.add_key("by-hand");
+        assert!(trial.complete(candidate).await.unwrap_err().to_string().contains("`by-hand`"));
+        assert!(trial.clean_up(Some(&[])).await.unwrap_err().to_string().contains("`by-hand`"));
+        assert_eq!(service.ids(), ["by-hand"]);
+    }
+}
+
+#[tokio::test]
+async fn an_unmarked_key_with_a_number_is_deleted_although_its_account_is_locked() {
+    let service = KeyService::default();
+    let suite = service.suite();
+    let mut trial = TrialRotation::new(&suite);
+    trial.adopt(service.add_key("7").material).await.unwrap();
+    service.state().stale_probes = u32::MAX;
+    let subject = StepSubject::Rotation(trial.rotation(None, &trial.versions));
+    let outcome = trial.run_once(&trial.task(Step::Retire, subject)).await;
+    assert_eq!(service.ids(), [""; 0], "{outcome}");
 }
 
 #[tokio::test]
