@@ -79,8 +79,13 @@ impl Fixture {
     /// Returns the stopped cluster and its expected state. The cluster's clock starts just after the fixture was
     /// recorded, so its certificates, tokens and review dates never expire.
     pub fn into_cluster(self) -> (Cluster, Outputs) {
+        self.into_cluster_after(2)
+    }
+
+    /// Like [`Self::into_cluster`], for a cluster that has been down for this many seconds.
+    pub fn into_cluster_after(self, seconds: i64) -> (Cluster, Outputs) {
         let mut cluster = Cluster::open(self.directory, surroundings::revolve_bin(), Ipv4Addr::LOCALHOST);
-        cluster.shift_clock(self.recorded_at_seconds + 2 - now_seconds());
+        cluster.shift_clock(self.recorded_at_seconds + seconds - now_seconds());
         (cluster, self.recording.state)
     }
 }

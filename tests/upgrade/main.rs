@@ -31,6 +31,11 @@ macro_rules! release_tests {
             }
 
             #[tokio::test]
+            async fn stored_data_is_served_without_an_archive() {
+                stored_data::check_start_without_archive(&Release::find($version)).await;
+            }
+
+            #[tokio::test]
             async fn backup_is_restored_with_its_ledger() {
                 stored_data::check_restore(&Release::find($version)).await;
             }

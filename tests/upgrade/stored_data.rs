@@ -6,7 +6,7 @@ use harness::{eventually, surroundings::revolve_bin};
 use serde_json::Value;
 
 use crate::cli::{DEADLINE, describe};
-use crate::cluster::{Cluster, NODE_IDS};
+use crate::cluster::{ARCHIVE_DIRECTORY, Cluster, NODE_IDS};
 use crate::fixture::{BACKUP_FILE, Fixture, LEDGER_FILE, Outputs, assert_state};
 use crate::release::Release;
 
@@ -17,6 +17,24 @@ pub async fn check_data_directories(release: &Release) {
     assert_state(cluster.cli(), &expected).await;
     assert_leaks_are_recognized(&cluster, &expected).await;
     cluster.wait_until_states_match().await;
+}
+
+/// Starts the nodes ten minutes after their last change, with an archive that is missing if they have one.
+pub async fn check_start_without_archive(release: &Release) {
+    let (mut cluster, expected) = Fixture::unpack(release).into_cluster_after(600);
+    if release.has_archive() {
+        fs::remove_dir_all(cluster.path().join(ARCHIVE_DIRECTORY)).unwrap();
+    }
+    for id in NODE_IDS {
+        cluster.start_node(id, &revolve_bin());
+    }
+    let secret = eventually("the secret to be served", DEADLINE, async || {
+        let output = cluster.cli().output("secret get shop-db -o json").await;
+        let secret = serde_json::from_slice::<Value>(&output.stdout).ok();
+        secret.filter(|_| output.status.success()).ok_or_else(|| describe(&output))
+    })
+    .await;
+    assert_eq!(secret["password"], expected["secret get shop-db"]["password"]);
 }
 
 /// Restores the backup after all nodes were lost. The scenario revokes a token after it has saved the backup, so the

@@ -152,10 +152,12 @@ async fn an_old_disk_serves_nothing_until_the_archive_has_shown_whether_it_was_r
         let start = format!("{an_hour_later} revolve server --config node-1.toml 2>start.log");
         let _server = site.node.spawn("node", &start);
         site.node.run_until_success("grep -qa 'serves nothing until' start.log").await;
-        site.node.assert_refused(
-            &format!("{an_hour_later} revolve --request-timeout 1s identity list || (echo unserved; false)"),
-            "unserved",
-        );
+        for command in ["identity list", "status"] {
+            let script = format!("{an_hour_later} revolve --request-timeout 3s {command}");
+            site.node.assert_refused(&script, "until it can read its archive");
+        }
+        let probe = format!("{an_hour_later} revolve health --ready --config node-1.toml");
+        assert!(site.node.try_run(&probe).is_err());
         site.node.run("mv unmounted archive");
         let outcome = if is_rolled_back {
             "grep -qa 'refuses to run.*rollback of its disks' start.log".to_owned()
