@@ -13,7 +13,7 @@ use axum::{
 use cluster::Cluster;
 use node::{
     auth::permission::Action,
-    consensus::readiness,
+    consensus::{ConsensusError, readiness},
     service::{context::ServiceContext, metrics},
 };
 use tonic::{Extensions, Request, metadata::MetadataMap};
@@ -45,7 +45,11 @@ async fn livez(State(node): State<MonitoringState>) -> (StatusCode, String) {
 }
 
 async fn readyz(State(node): State<MonitoringState>) -> (StatusCode, String) {
-    let reasons = readiness::unready_reasons(&node.cluster.status(), node.context.shutdown.is_cancelled());
+    let mut reasons =
+        readiness::unready_reasons(&node.cluster.status(), node.context.shutdown.is_cancelled());
+    if node.context.consensus.awaits_archive() {
+        reasons.push(ConsensusError::AwaitingArchive.to_string());
+    }
     if reasons.is_empty() {
         return (StatusCode::OK, "ok\n".to_owned());
     }

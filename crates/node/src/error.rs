@@ -78,7 +78,8 @@ impl CallError {
     pub const fn reason(&self) -> &'static str {
         match self {
             Self::Refused(refusal) | Self::RefusedByModel(refusal) => refusal.code.as_str(),
-            Self::Consensus(ConsensusError::NoLeader) => "no_leader",
+            // Clients handle both alike: they try another node, or try again later.
+            Self::Consensus(ConsensusError::NoLeader | ConsensusError::AwaitingArchive) => "no_leader",
             Self::Consensus(ConsensusError::OutcomeUnknown) => "outcome_unknown",
             Self::Consensus(ConsensusError::TooLarge(_)) => Code::TooLong.as_str(),
             Self::Consensus(ConsensusError::Unsupported(_)) => "unsupported",
@@ -97,6 +98,10 @@ impl CallError {
             Self::Refused(refusal) | Self::RefusedByModel(refusal) => refusal.code.remedy(),
             Self::Consensus(ConsensusError::NoLeader) => {
                 "nothing was changed; try again, and see `revolve cluster status` if the problem persists"
+            }
+            Self::Consensus(ConsensusError::AwaitingArchive) => {
+                "repair the archive, whose error is in the node's log; or, if the disks were not rolled back \
+                 and no restore has replaced this cluster, restart the nodes without `history.backup_days`"
             }
             Self::Consensus(ConsensusError::OutcomeUnknown) => {
                 "check whether the request took effect before you retry it"
@@ -124,7 +129,9 @@ impl CallError {
     fn grpc_code(&self) -> tonic::Code {
         match self {
             Self::Refused(refusal) | Self::RefusedByModel(refusal) => grpc_code(refusal.code),
-            Self::Consensus(ConsensusError::NoLeader | ConsensusError::Stopped)
+            Self::Consensus(
+                ConsensusError::NoLeader | ConsensusError::AwaitingArchive | ConsensusError::Stopped,
+            )
             | Self::ShuttingDown
             | Self::Withheld(_)
             | Self::Keys(_) => tonic::Code::Unavailable,

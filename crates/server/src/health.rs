@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use api::v1::{admin_service_server, feed_service_server};
 use cluster::{Cluster, RaftProgress};
-use node::consensus::readiness;
+use node::consensus::{fence::OutdatedCopyFence, readiness};
 use tokio::sync::watch::{Receiver, error::RecvError};
 use tokio_util::sync::CancellationToken;
 use tonic_health::{ServingStatus, server::HealthReporter};
@@ -18,13 +18,19 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const LEADER_CHECK_PAUSE: Duration = Duration::from_millis(25);
 
 /// Keeps the health status up to date until `shutdown`, when it reports that the node is not ready.
-pub(crate) async fn report_health(cluster: Cluster, reporter: HealthReporter, shutdown: CancellationToken) {
+pub(crate) async fn report_health(
+    cluster: Cluster,
+    fence: OutdatedCopyFence,
+    reporter: HealthReporter,
+    shutdown: CancellationToken,
+) {
     let mut progress = cluster.watch();
     let mut reported = None;
     loop {
         progress.borrow_and_update();
         let status = cluster.status();
-        let is_ready = readiness::unready_reasons(&status, shutdown.is_cancelled()).is_empty();
+        let is_ready = !fence.awaits_archive()
+            && readiness::unready_reasons(&status, shutdown.is_cancelled()).is_empty();
         let is_live = status.fatal_error.is_none();
         if reported != Some((is_ready, is_live)) {
             for service in READINESS_SERVICES {

@@ -13,11 +13,15 @@ use super::{ClusterOperations, ClusterView, Consensus, ConsensusError, MemberCha
 
 /// How long a call waits for an undecided fence to open or close.
 const MAX_WAIT: Duration = Duration::from_secs(6);
+/// How long a call waits for the archive. Clients soon try another node, and retries do not spin.
+const MAX_ARCHIVE_WAIT: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 enum FenceState {
     #[default]
     Undecided,
+    /// Undecided until the archive can be read.
+    AwaitingArchive,
     Open,
     /// With the reason why the node must stop.
     Closed(String),
@@ -30,10 +34,24 @@ impl OutdatedCopyFence {
     /// A fence that was closed stays closed.
     pub fn open(&self) {
         self.0.send_modify(|state| {
-            if *state == FenceState::Undecided {
+            if !matches!(state, FenceState::Closed(_)) {
                 *state = FenceState::Open;
             }
         });
+    }
+
+    /// Makes an undecided fence tell its callers that the node waits for the archive.
+    pub fn report_archive_wait(&self) {
+        self.0.send_modify(|state| {
+            if *state == FenceState::Undecided {
+                *state = FenceState::AwaitingArchive;
+            }
+        });
+    }
+
+    #[must_use]
+    pub fn awaits_archive(&self) -> bool {
+        *self.0.borrow() == FenceState::AwaitingArchive
     }
 
     /// Stops the node. The first reason is kept.
@@ -54,7 +72,7 @@ impl OutdatedCopyFence {
     pub fn stop_reason(&self) -> Option<String> {
         match &*self.0.borrow() {
             FenceState::Closed(reason) => Some(reason.clone()),
-            FenceState::Undecided | FenceState::Open => None,
+            FenceState::Undecided | FenceState::AwaitingArchive | FenceState::Open => None,
         }
     }
 
@@ -69,6 +87,8 @@ impl OutdatedCopyFence {
         }
         let decided = timeout(MAX_WAIT, self.wait_for(|state| *state != FenceState::Undecided)).await;
         decided.map_err(|_| ConsensusError::NoLeader)?;
+        let checked = timeout(MAX_ARCHIVE_WAIT, self.wait_for(|state| *state != FenceState::AwaitingArchive));
+        checked.await.map_err(|_| ConsensusError::AwaitingArchive)?;
         if self.is_open() { Ok(()) } else { Err(ConsensusError::Stopped) }
     }
 
@@ -111,11 +131,19 @@ impl Consensus for FencedCluster {
     }
 
     fn view(&self) -> ClusterView {
-        Consensus::view(&self.cluster)
+        let mut view = Consensus::view(&self.cluster);
+        if self.fence.awaits_archive() {
+            view.unready_reasons.push(ConsensusError::AwaitingArchive.to_string());
+        }
+        view
     }
 
     fn now(&self) -> Time {
         Consensus::now(&self.cluster)
+    }
+
+    fn awaits_archive(&self) -> bool {
+        self.fence.awaits_archive()
     }
 }
 

@@ -37,6 +37,11 @@ pub trait Consensus: Send + Sync + 'static {
     /// The time against which expiries are checked: the later of the state's time and this node's clock. This way
     /// neither a slow clock nor an idle cluster delays an expiry.
     fn now(&self) -> Time;
+
+    /// Whether calls fail with [`ConsensusError::AwaitingArchive`].
+    fn awaits_archive(&self) -> bool {
+        false
+    }
 }
 
 /// Administrative operations on the cluster's nodes.
@@ -67,6 +72,12 @@ pub enum ConsensusError {
     /// Nothing was proposed.
     #[error("the cluster has no leader that can be reached")]
     NoLeader,
+    /// Nothing was proposed.
+    #[error(
+        "this node serves nothing until it can read its archive, because it has been down for a while and \
+         cannot tell whether its data is current"
+    )]
+    AwaitingArchive,
     /// The command may or may not have been committed.
     #[error("it is not known whether the request was committed")]
     OutcomeUnknown,

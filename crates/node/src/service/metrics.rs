@@ -35,14 +35,13 @@ pub fn render_node_metrics(call: &ApiCall, status: &ClusterNodeStatus) -> String
     let (state, now, load) = (call.local_state(), call.now(), context.current_load());
     let tls = (context.tls.certificate_expiry(), context.tls.certificate_lifetime());
     let findings = finding::matching_findings(call, &state, &FindingFilter::default());
-    run_blocking(|| {
-        render_metrics(status, context.shutdown.is_cancelled(), &state, now, &load, &findings, tls)
-    })
+    let refuses_calls = context.shutdown.is_cancelled() || context.consensus.awaits_archive();
+    run_blocking(|| render_metrics(status, refuses_calls, &state, now, &load, &findings, tls))
 }
 
 fn render_metrics(
     status: &ClusterNodeStatus,
-    is_stopping: bool,
+    refuses_calls: bool,
     state: &State,
     now: Time,
     load: &ServiceLoad,
@@ -61,7 +60,7 @@ fn render_metrics(
     metrics.set("process_resident_memory_bytes", "Resident memory of this process", resident);
     let version = [(crate::version::current_version().to_owned(), 1)];
     metrics.set_labelled("build_info", "The version of this binary", "version", version);
-    let ready = readiness::unready_reasons(status, is_stopping).is_empty();
+    let ready = !refuses_calls && readiness::unready_reasons(status, false).is_empty();
     metrics.set("ready", "Whether this node is ready, as reported by /readyz", ready.into());
     register_raft(&mut metrics, status);
     register_storage(&mut metrics, status);

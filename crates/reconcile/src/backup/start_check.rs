@@ -7,7 +7,10 @@
 //!   to show that it serves.
 //! - Disks that were rolled back, and those of a replaced cluster, look like a cluster that has been down for
 //!   longer. Such a node waits for the archive. No node commits anything while it waits, because that would
-//!   look like a running cluster.
+//!   look like a running cluster. Peers cannot vouch for each other, because their disks may be rolled back
+//!   together.
+//! - Below feature level 6 an idle leader may not have ticked, so the age of the data shows nothing, and the
+//!   node starts.
 //! - A node that this check has stopped before does not start without the archive. The stop file records the reason.
 
 use std::{fs, io, path::PathBuf, sync::Arc, time::Duration};
@@ -19,7 +22,8 @@ use model::{
     State,
     command::{StampedCommand, Tick},
     ledger::LedgerFact,
-    time::Span,
+    level::Level,
+    time::{Span, Time},
 };
 use tokio::{
     task::spawn_blocking,
@@ -30,6 +34,8 @@ use workers::backup::BackupInfo;
 use super::NodeArchive;
 
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// An archive that is merely slow must not keep a node waiting forever.
+const ARCHIVE_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 const QUORUM_RETRY_DELAY: Duration = Duration::from_millis(100);
 const ARCHIVE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A cluster that has been down for at most this long may start without its archive.
@@ -92,15 +98,22 @@ impl NodeArchive {
 
     /// Retries while the archive cannot be read and nothing else shows that this node's data is current.
     async fn compare_or_wait(&self) -> Result<(), HistoryError> {
-        let mut is_waiting = false;
         loop {
-            let error = match self.compare_with_archive().await {
+            let is_waiting = self.fence.awaits_archive();
+            let limit = if is_waiting { ARCHIVE_RETRY_TIMEOUT } else { ARCHIVE_TIMEOUT };
+            // A peer that finds the archive ahead commits a tick before it stops. A command therefore counts
+            // only if the archive still fails afterwards.
+            let earlier = self.cluster.local_state();
+            let error = match self.compare_with_archive(limit).await {
                 Err(error @ (HistoryError::Storage { .. } | HistoryError::Damaged { .. })) => error,
                 compared => return compared,
             };
+            if self.stop_file().exists() || self.fence.stop_reason().is_some() {
+                return Err(error);
+            }
             // Once the node waits, only what it receives from a running leader can change the answer.
-            let state = if is_waiting { self.cluster.local_state() } else { self.read_own_state().await };
-            if self.stop_file().exists() || self.may_start_unchecked(&state, is_waiting) {
+            let state = if is_waiting { earlier } else { self.read_own_state().await };
+            if self.may_start_unchecked(&state, is_waiting) {
                 return Err(error);
             }
             if !is_waiting {
@@ -113,7 +126,7 @@ impl NodeArchive {
                     state.now()
                 );
             }
-            is_waiting = true;
+            self.fence.report_archive_wait();
             sleep(ARCHIVE_RETRY_DELAY).await;
         }
     }
@@ -123,19 +136,31 @@ impl NodeArchive {
         let is_recent = now.since(last_served) <= MAX_RESTART_TIME && last_served.lead_over(now).is_none();
         // A restored state has no backup until it is confirmed.
         let has_backup = state.backup_progress().is_some_and(|progress| progress.archived.index > 0);
-        is_recent || !(has_backup || is_waiting)
+        let must_be_recent = is_waiting || (has_backup && state.level() >= Level::SIXTH);
+        is_recent || !must_be_recent
     }
 
     async fn read_own_state(&self) -> Arc<State> {
         let cluster = self.cluster.clone();
-        match spawn_blocking(move || replay_own_log(&cluster).map(|(replay, _)| replay.state)).await {
+        let own = match spawn_blocking(move || replay_own_log(&cluster).map(|(replay, _)| replay.state)).await
+        {
             Ok(Ok(state)) => Arc::new(state),
             Ok(Err(_)) | Err(_) => self.cluster.local_state(),
+        };
+        if own.now() > Time::default() {
+            return own;
+        }
+        // A node with an empty disk will serve the data of its peers, so their age counts.
+        loop {
+            match self.cluster.read().await {
+                Ok(state) => return state,
+                Err(_) => sleep(QUORUM_RETRY_DELAY).await,
+            }
         }
     }
 
-    async fn compare_with_archive(&self) -> Result<(), HistoryError> {
-        let position = timeout(ARCHIVE_TIMEOUT, self.read_position()).await;
+    async fn compare_with_archive(&self, limit: Duration) -> Result<(), HistoryError> {
+        let position = timeout(limit, self.read_position()).await;
         let position = match position.map_err(|_| self.failure(&"it did not respond in time"))? {
             // Until a restore is confirmed, the archive belongs to the original.
             Err(HistoryError::OtherWriter) if self.cluster.local_state().is_observing() => return Ok(()),

@@ -49,7 +49,6 @@ const CALL_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node that stops waits for the archive to take the rest of the log.
 const LAST_UPLOAD_TIMEOUT: Duration = Duration::from_secs(5);
 const ANNOUNCE_RETRY: Duration = Duration::from_millis(200);
-const FENCE_POLL: Duration = Duration::from_millis(20);
 
 /// Reads the node's current root key, followed by the next one if there is one.
 pub(crate) async fn read_root_keys(config: &NodeConfig) -> Result<Vec<workers::RootKey>, ServerError> {
@@ -133,7 +132,12 @@ impl Server {
         let context = spawn_services(&node, &tasks, &shutdown);
 
         let (reporter, health) = tonic_health::server::health_reporter();
-        tasks.spawn(health::report_health(node.cluster.clone(), reporter, shutdown.clone()));
+        tasks.spawn(health::report_health(
+            node.cluster.clone(),
+            node.fence.clone(),
+            reporter,
+            shutdown.clone(),
+        ));
         let (networks, admit, calls) =
             (Arc::clone(&node.networks), node.config.join.admit, TaskTracker::new());
         let router = grpc::router(&context, node.cluster.clone(), admit, networks, health, calls.clone());
@@ -365,12 +369,12 @@ async fn announce_node(node: Arc<NodeContext>, shutdown: CancellationToken) {
         client_address: listen.advertise.clone().unwrap_or_else(|| listen.client.to_string()),
         version: node::version::current_version().to_owned(),
     };
-    // A command would make a cluster that waits for its archive look as if it were running.
-    while !node.fence.is_open() && !shutdown.is_cancelled() {
-        shutdown.run_until_cancelled(tokio::time::sleep(FENCE_POLL)).await;
-    }
-    while !shutdown.is_cancelled() {
-        match node.cluster.propose(node.actor().into(), command.clone().into()).await {
+    // Without the fence, this command would make a cluster that waits for its archive seem to be running.
+    let cluster = node.fenced_cluster();
+    while let Some(proposed) =
+        shutdown.run_until_cancelled(cluster.propose(node.actor().into(), command.clone().into())).await
+    {
+        match proposed {
             Ok(Ok(_)) => return,
             Ok(Err(refusal)) => {
                 return tracing::warn!(%refusal, "the cluster refused this node's address");

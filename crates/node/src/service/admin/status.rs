@@ -32,6 +32,10 @@ pub(super) async fn get_status(
     let read = tokio::time::timeout(READ_TIMEOUT, call.context.shared_read.read()).await;
     let state = match read {
         Ok(Ok(linearized)) => linearized.state,
+        // The local state would show a healthy cluster, although it serves nothing.
+        Ok(Err(_)) | Err(_) if call.context.consensus.awaits_archive() => {
+            return Err(crate::consensus::ConsensusError::AwaitingArchive.into());
+        }
         Ok(Err(_)) | Err(_) => call.context.consensus.local(),
     };
     let now = call.now();
