@@ -80,12 +80,9 @@ async fn mutual_tls_survives_changes_of_ca_and_refuses_a_revoked_one() {
 async fn a_supplied_root_signs_through_its_intermediate_and_never_returns_after_a_revocation() {
     let node = &SingleNode::init();
     let (_process, bao, port) = (node.start("").await, start_pki(node).await, port::free());
-    let supply = |file: &str| {
-        let pem = json!(fs::read_to_string(node.path(file)).unwrap());
-        declaration("ca", &format!("provider: trust-bundle, params: {{next_ca: {pem}}}"), "")
-    };
+    let supply = |file: &str| supplied_bundle(node, file);
     for name in ["first", "second"] {
-        create_offline_root(node, &bao, name).await;
+        create_offline_root(node, &bao, name, true).await;
     }
     node.run(&supply("first.pem"));
     rotate(node, "ca").await;
@@ -158,6 +155,45 @@ async fn a_new_certificate_under_a_dropped_root_is_held_back() {
     save_current(node, "shop");
     node.run("test $(grep -c 'BEGIN CERT' shop.pem) = 1");
     wait_for_output(node, "openssl verify -CAfile root.pem shop.pem", "unable to get local issuer").await;
+}
+
+#[tokio::test]
+async fn a_dropped_root_is_recognized_in_a_chain_that_omits_it() {
+    for is_revoked in [false, true] {
+        let node = &SingleNode::init();
+        let (_process, bao) = (node.start("").await, start_pki(node).await);
+        for name in ["first", "second"] {
+            create_offline_root(node, &bao, name, false).await;
+        }
+        node.run(&supplied_bundle(node, "first.pem"));
+        rotate(node, "ca").await;
+        if is_revoked {
+            node.run(REVOKE);
+        } else {
+            node.run(&supplied_bundle(node, "second.pem"));
+            rotate(node, "ca").await;
+        }
+
+        // The mount's default issuer is under the first root.
+        let issuer = |params: &str| {
+            target(&bao, "vault-pki", &format!("pki_role: web, domains: shop.test, ttl: 1d, {params}"))
+        };
+        node.run(&declaration("shop", &issuer(""), ""));
+        let id = trigger(node, "shop");
+        wait_for_rotation(node, &id, "failure", "`CN=first` has left a trust bundle").await;
+
+        // A root that was never dropped holds nothing back.
+        let issuers = run_bao(&bao, "list pki/issuers").await;
+        let default = run_bao(&bao, "read pki/config/issuers").await;
+        let other = issuers.as_array().unwrap().iter().find(|id| **id != default["data"]["default"]);
+        node.run(&declaration("other", &issuer(&format!("issuer: {}", other.unwrap())), ""));
+        rotate(node, "other").await;
+    }
+}
+
+fn supplied_bundle(node: &SingleNode, next_ca_file: &str) -> String {
+    let pem = json!(fs::read_to_string(node.path(next_ca_file)).unwrap());
+    declaration("ca", &format!("provider: trust-bundle, params: {{next_ca: {pem}}}"), "")
 }
 
 /// A consumer that never acknowledges holds the first phase as a verifier, and the second as a signer.
@@ -249,7 +285,7 @@ async fn start_pki(node: &SingleNode) -> Openbao {
 }
 
 /// Creates the root `NAME.pem` with OpenSSL, and an intermediate CA under it at OpenBao.
-async fn create_offline_root(node: &SingleNode, bao: &Openbao, name: &str) {
+async fn create_offline_root(node: &SingleNode, bao: &Openbao, name: &str, is_root_imported: bool) {
     let command = format!("write pki/intermediate/generate/internal common_name={name}-issuing key_type=ec");
     fs::write(node.path("ca.csr"), run_bao(bao, &command).await["data"]["csr"].as_str().unwrap()).unwrap();
     let sign = "openssl req -x509 -addext keyUsage=keyCertSign,cRLSign";
@@ -257,7 +293,8 @@ async fn create_offline_root(node: &SingleNode, bao: &Openbao, name: &str) {
         "{sign} -newkey rsa:2048 -nodes -subj /CN={name} -keyout {name}.key -out {name}.pem
          {sign} -in ca.csr -CA {name}.pem -CAkey {name}.key -out issuing.pem"
     ));
-    let chain = node.run(&format!("cat issuing.pem {name}.pem"));
+    let root = if is_root_imported { format!("{name}.pem") } else { String::new() };
+    let chain = node.run(&format!("cat issuing.pem {root}"));
     bao.run(&["write", "pki/intermediate/set-signed", "certificate=-"], &chain).await.unwrap();
 }
 
