@@ -47,6 +47,9 @@ pub struct PlaceTest {
     pub repeat_after: Option<Span>,
     /// Only set in a worker's report. The model moves it to [`VersionEvidence::listed_as`].
     pub listed_as: Option<String>,
+    /// For a root that has left a trust bundle: the identifier by which certificates name it. It outlasts the root's value.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub root_identifier: Option<String>,
 }
 
 /// The evidence that a refusal is real, and not the result of a test that always fails.

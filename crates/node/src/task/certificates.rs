@@ -22,7 +22,7 @@ pub(super) fn add_context(
 ) -> Result<(), TaskError> {
     if target.profile().is_certificate {
         if matches!(step, Step::Install | Step::Verify) && credential.settings.issued_by.is_none() {
-            context.proof.dropped_roots = dropped_roots(state);
+            context.proof.dropped_roots = dropped_roots(state, secrets)?;
         }
         if matches!(step, Step::Retire | Step::ProveRefused) {
             for version in &context.retiring {
@@ -100,12 +100,26 @@ fn open_certificates(
     Ok(all)
 }
 
-/// The key ids of the roots that have left a trust bundle, and are in no other.
-fn dropped_roots(state: &State) -> Vec<String> {
-    let roots = credentials_where(state, is_trust_bundle).flat_map(|bundle| state.versions_of(&bundle.name));
-    let (trusted, ended): (Vec<_>, Vec<_>) = roots.partition(|root| root.state.is_live());
-    let dropped = ended.into_iter().filter(|root| trusted.iter().all(|it| it.principal != root.principal));
-    dropped.map(|root| root.principal.clone()).collect()
+/// See [`provider_sdk::IssueRequest::dropped_roots`].
+fn dropped_roots(state: &State, secrets: &dyn SecretCipher) -> Result<Vec<String>, TaskError> {
+    let roots = credentials_where(state, is_trust_bundle)
+        .flat_map(|bundle| state.versions_of(&bundle.name).map(move |root| (bundle, root)));
+    let (trusted, ended): (Vec<_>, Vec<_>) = roots.partition(|(_, root)| root.state.is_live());
+    let mut dropped = Vec::new();
+    for (bundle, root) in ended {
+        if trusted.iter().any(|(_, other)| other.principal == root.principal) {
+            continue;
+        }
+        dropped.push(root.principal.clone());
+        // The proof records the identifier. Until then, the root itself is still stored.
+        if let Some(identifier) = root.places.iter().find_map(|place| place.test.root_identifier.clone()) {
+            dropped.push(identifier);
+        } else if let Some(opened) = open_version(state, secrets, &bundle.name, root.number)? {
+            let kind = state.targets().get(&bundle.target).and_then(|target| kind_of(target).ok());
+            dropped.extend(kind.and_then(|kind| kind.root_identifier(&opened.login)));
+        }
+    }
+    Ok(dropped)
 }
 
 /// Finds another credential that has a certificate in use. Different CAs can assign the same serial number.

@@ -31,6 +31,8 @@ pub const PRIVATE_KEY_FIELD: &str = "private_key";
 const CLOCK_SKEW: Span = Span::minutes(1);
 /// The least time before an expiry that leaves room for a retry and a rollout.
 const MIN_RENEWAL_TIME: Span = Span::minutes(10);
+/// A key identifier is a hash. It is stored, so a longer one is ignored.
+const MAX_KEY_ID_BYTES: usize = 64;
 
 /// The messages never quote the input, because it may contain a private key.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -164,6 +166,13 @@ impl CertificateChain {
         self.top().issuer().to_string()
     }
 
+    /// The subject key identifier of the root in hex, whether the chain contains that root or only names it.
+    pub fn root_identifier(&self) -> Option<String> {
+        let top = self.top();
+        let own = subject_key_id(&top).filter(|_| top.issuer() == top.subject());
+        authority_key_id(&top).or(own).filter(|id| id.len() <= MAX_KEY_ID_BYTES).map(hex::encode)
+    }
+
     /// Whether this chain leads to the root of `other`. Chains usually omit their root, so its name and key id are compared.
     pub fn reaches_root_of(&self, other: &Self) -> bool {
         let top = other.top();
@@ -238,6 +247,13 @@ fn authority_key_id(certificate: &X509Certificate<'_>) -> Option<Vec<u8>> {
     certificate.extensions().iter().find_map(|extension| {
         let ParsedExtension::AuthorityKeyIdentifier(id) = extension.parsed_extension() else { return None };
         Some(id.key_identifier.as_ref()?.0.to_vec())
+    })
+}
+
+fn subject_key_id(certificate: &X509Certificate<'_>) -> Option<Vec<u8>> {
+    certificate.extensions().iter().find_map(|extension| {
+        let ParsedExtension::SubjectKeyIdentifier(id) = extension.parsed_extension() else { return None };
+        Some(id.0.to_vec())
     })
 }
 

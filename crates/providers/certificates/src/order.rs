@@ -31,13 +31,6 @@ pub struct SignedChain {
     pub root_ids: Vec<String>,
 }
 
-impl SignedChain {
-    /// Whether the chain is known to lead only to roots among `key_ids`.
-    pub fn leads_only_to(&self, key_ids: &[String]) -> bool {
-        !self.root_ids.is_empty() && self.root_ids.iter().all(|id| key_ids.contains(id))
-    }
-}
-
 pub struct CertificateOrder {
     name: String,
     created: Instant,

@@ -58,7 +58,12 @@ impl CertificateProvider {
             current.is_some_and(|it| it.is_about_to_expire(Time(UnixTime::now().as_secs() * 1_000)));
         // Clients outside the bundle may still trust that root, and would lose an expiring certificate under it.
         let is_last_resort = is_expiring && current.is_some_and(|it| new.reaches_root_of(it));
-        if signed.leads_only_to(dropped_roots) && !is_last_resort {
+        let is_dropped = if signed.root_ids.is_empty() {
+            new.root_identifier().is_some_and(|id| dropped_roots.contains(&id))
+        } else {
+            signed.root_ids.iter().all(|id| dropped_roots.contains(id))
+        };
+        if is_dropped && !is_last_resort {
             return Err(Fault::unreachable(format!(
                 "the new certificate is held back, because its root `{}` has left a trust bundle, whose verifiers \
                  would refuse it: name that bundle in `issuedBy`",

@@ -141,6 +141,10 @@ impl TargetKind for TrustBundle {
         both.is_some_and(|(root, chain)| root.has_signed(&chain) && chain.check_validity().is_ok())
     }
 
+    fn root_identifier(&self, root: &Login) -> Option<String> {
+        RootCa::from_login(root).ok()?.certificate().root_identifier()
+    }
+
     fn public_fields(&self) -> &'static [&'static str] {
         &[CA_CERTIFICATE]
     }

@@ -13,7 +13,7 @@ use provider_sdk::{
     bundle::{Bundle, parse_json_object},
     key_ring::{CURRENT_KEY_FIELDS, KeyRing, RING, SIGNING_KEY},
     store::{Store, StoredSecret},
-    target::invalid_target_fault,
+    target::{invalid_target_fault, kind_of},
 };
 use secrecy::{ExposeSecret as _, SecretString};
 use serde_json::Value;
@@ -63,7 +63,11 @@ pub(super) async fn step(
         Step::Install | Step::Verify | Step::Publish | Step::Retire => {
             rotation::step(task, rotation, tools).await?
         }
-        Step::Prepare | Step::Watch | Step::Sever | Step::ProveRefused | Step::Remove => {
+        Step::ProveRefused => {
+            let proof = rotation::step(task, rotation, tools).await?;
+            return Ok(with_root_identifiers(proof, &task.target, rotation));
+        }
+        Step::Prepare | Step::Watch | Step::Sever | Step::Remove => {
             return rotation::step(task, rotation, tools).await;
         }
     };
@@ -97,6 +101,17 @@ pub(super) async fn step(
         }
     }
     result
+}
+
+/// The proof erases a trust bundle's old root, so it records how certificates under that root can be recognized.
+fn with_root_identifiers(mut proof: StepOutcome, target: &Target, rotation: &RotationContext) -> StepOutcome {
+    if let (StepOutcome::Observed { places, .. }, Ok(kind)) = (&mut proof, kind_of(target)) {
+        for place in places {
+            let root = rotation.retiring.iter().find(|it| it.number == place.version);
+            place.observation.test.root_identifier = root.and_then(|it| kind.root_identifier(&it.login));
+        }
+    }
+    proof
 }
 
 /// Renders the ring for a store. It includes a private key only if the placement's `keys` ask for it.

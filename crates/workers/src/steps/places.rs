@@ -70,7 +70,7 @@ pub(super) async fn verify(
     let verified = provider.verify(&version.login).await?;
     fail_if_a_place_rejects(rotation, rules, &verified.places)?;
     let mut notes = vec![verified.note];
-    // Only some issuers name their root, and a certificate without a predecessor has no other root to be compared with.
+    // Not every dropped root can be recognized, and a certificate without a predecessor has no other root to be compared with.
     if rotation.current.is_none() && !rotation.proof.dropped_roots.is_empty() {
         notes.push("without `issuedBy`, the verifiers of a trust bundle may not accept it".to_owned());
     }

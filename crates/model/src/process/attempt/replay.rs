@@ -20,7 +20,12 @@ impl StepOutcome {
             Self::Observed { note, places, .. } if level < Level::FIFTH => {
                 downgrade_places(note, places, level)
             }
-            Self::Observed { note, places, .. } if level < Level::SIXTH => Self::observed(note, places),
+            Self::Observed { note, mut places, .. } if level < Level::SIXTH => {
+                for place in &mut places {
+                    place.observation.test.root_identifier = None;
+                }
+                Self::observed(note, places)
+            }
             Self::InUse { by, retry_after, .. } if level < Level::SIXTH => {
                 Self::InUse { by, retry_after, new_use: None }
             }

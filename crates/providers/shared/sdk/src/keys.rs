@@ -80,7 +80,8 @@ pub struct IssueRequest<'a> {
     pub needed_until: Time,
     /// The rights of the previous value. The new one gets them, except where the target declares others.
     pub inherited: Option<&'a KeyRights>,
-    /// For a certificate without `issuedBy`: the key ids of the roots that have left a trust bundle, and are in no other.
+    /// For a certificate without `issuedBy`: the roots that have left a trust bundle, and are in no other. Each is listed by
+    /// its key id and, if that is known, by the identifier that certificates use for it.
     pub dropped_roots: &'a [String],
 }
 

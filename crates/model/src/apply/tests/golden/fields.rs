@@ -143,6 +143,18 @@ fn an_envelope_keeps_its_fields_and_their_order() {
 }
 
 #[test]
+fn the_identifier_of_a_dropped_root_is_stored_from_level_6_on() {
+    use crate::process::attempt::{PlaceObservation, PlaceStatus, VersionObservation};
+    let proof = |identifier: Option<&str>| {
+        let mut observation = PlaceObservation::new("", PlaceStatus::CannotBeAsked, "n");
+        observation.test.root_identifier = identifier.map(str::to_owned);
+        StepOutcome::observed("n".into(), vec![VersionObservation { version: 1, observation }])
+    };
+    assert_eq!(proof(Some("ab")).downgrade_to(Level::FIFTH), proof(None));
+    assert_eq!(proof(Some("ab")).downgrade_to(Level::SIXTH), proof(Some("ab")));
+}
+
+#[test]
 fn the_use_of_the_new_login_is_stored_from_level_6_on() {
     use crate::evidence::UseCheckResult;
     let in_use = |new_use| StepOutcome::InUse { by: "b".into(), retry_after: Span(5), new_use };

@@ -220,6 +220,11 @@ pub trait TargetKind: Send + Sync {
         false
     }
 
+    /// For a trust bundle: the identifier by which certificates name one of its roots.
+    fn root_identifier(&self, _root: &Login) -> Option<String> {
+        None
+    }
+
     /// The fields of a value that are not secret, such as a certificate.
     fn public_fields(&self) -> &'static [&'static str] {
         &[]
