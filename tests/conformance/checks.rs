@@ -87,3 +87,16 @@ pub async fn assert_blocked(provider: &dyn Provider, users: [&str; 2], expected:
     let fault = provider.preflight(Requirements::rotation(&strategy)).await.unwrap_err();
     assert!(fault.message.contains(expected), "{fault}");
 }
+
+/// Describes what the last comparison before a retirement finds lost in a switch from the first of `users` to the second.
+pub async fn lost_rights(provider: &dyn Provider, users: [&str; 2]) -> String {
+    let strategy = Strategy::AlternatingUsers { usernames: users.map(str::to_owned) };
+    let [old, new] = users.map(initial_login);
+    provider.inspector().find_lost_rights(&strategy, &old, &new).await.unwrap().join("; ")
+}
+
+/// Asserts that the last comparison before a retirement reports a loss that contains `expected`.
+pub async fn assert_rights_lost(provider: &dyn Provider, users: [&str; 2], expected: &str) {
+    let lost = lost_rights(provider, users).await;
+    assert!(lost.contains(expected), "`{expected}` is not in: {lost}");
+}

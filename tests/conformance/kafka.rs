@@ -93,6 +93,7 @@ async fn missing_acls_are_reported_until_they_are_granted(broker: &Broker<'_>) {
     })
     .await;
     assert_blocked(&*provider, ["orders_a", "reports"], "differ for `orders`").await;
+    checks::assert_rights_lost(&*provider, ["orders_a", "reports"], "`orders`").await;
     checks::admin_is_never_disabled(&*provider, &initial_login("revolve")).await;
 }
 

@@ -190,6 +190,8 @@ async fn retiring_keeps_other_passwords_and_an_inconclusive_probe_is_no_refusal(
 async fn preflight_reports_group_and_permission_problems() {
     let server = Slapd::start(ENTRIES, ACCESS).await;
     let mut subject = test_target(&server, overlapping());
+    checks::assert_rights_lost(&*provider(&subject), ["shop_a", "lonely"], OPERATORS).await;
+    assert_eq!(checks::lost_rights(&*provider(&subject), ["lonely", "shop_a"]).await, "");
     let differing = alternating("shop_a", "lonely");
     let keepers = ["cn=keepers,ou=groups,dc=example,dc=com".to_owned()];
     let requirements = Requirements { break_glass_roles: &keepers, ..Requirements::rotation(&differing) };

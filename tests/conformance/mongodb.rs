@@ -93,6 +93,7 @@ async fn missing_privileges_and_connections_that_stay_open_are_reported() {
     let provider = connect_with(&subject, &[]);
     let users = ["orders_a", "reports"];
     assert_blocked(&*provider, users, "only one has `readWrite` on `orders`").await;
+    checks::assert_rights_lost(&*provider, users, "`readWrite` on `orders`").await;
     assert_blocked(&*connect_with(&subject, &[("database", "shop")]), users, "`changePassword`").await;
 
     let old = initial_login("orders_a");

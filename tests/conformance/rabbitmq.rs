@@ -131,6 +131,7 @@ async fn user_differences_come_with_fixes_and_a_restart_is_no_refusal() {
     let mut subject = test_target(&broker, false, None);
     let server = provider(&subject);
 
+    checks::assert_rights_lost(&*server, ["shop_a", "shop_b"], "amq.topic").await;
     let shop = Strategy::AlternatingUsers { usernames: ["shop_a".into(), "shop_b".into()] };
     let issues = server
         .check(Requirements { break_glass_roles: &["revolve".into()], ..Requirements::rotation(&shop) })

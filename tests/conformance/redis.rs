@@ -186,6 +186,8 @@ async fn second_user_is_created_and_repaired_unless_it_is_in_use() {
     server.open("two", second.password()).await.unwrap().command("SET app:key 1").await.unwrap();
 
     server.run("ACL SETUSER two ~more:*").await;
+    checks::assert_rights_lost(&*managed, ["two", "app"], "`~more:*`").await;
+    assert_eq!(checks::lost_rights(&*managed, ["app", "two"]).await, "");
     let fault = managed.preflight(in_use(&second)).await.unwrap_err();
     assert!(fault.message.contains("may be in use"), "{fault}");
     managed.preflight(in_use(&first)).await.unwrap();

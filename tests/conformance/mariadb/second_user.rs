@@ -5,6 +5,7 @@ use model::resource::credential::Strategy;
 use provider_sdk::{InstallRequest, IssueSeverity, PreflightIssue, Probe, Provider, Requirements};
 
 use super::{App, SETUP, connect, login, test_target};
+use crate::checks::{assert_rights_lost, lost_rights};
 
 const FIRST_USER: &str = "CREATE DATABASE books; CREATE TABLE books.items (id INT, `a, TO b` INT); \
     CREATE TABLE shop.sales (id INT); \
@@ -57,7 +58,13 @@ pub async fn check_matches_first_user(server: &MySql, default_role: fn(&str, &st
     assert_rotates_to(server, &*managed, "third").await;
     assert_eq!(blocking_issues(&*unmanaged, "third").await, []);
 
+    for users in [["one", "third"], ["third", "one"]] {
+        assert_eq!(lost_rights(&*managed, users).await, "", "{users:?}");
+    }
+
     server.run("GRANT INSERT ON books.* TO third@'%'").await;
+    assert_rights_lost(&*managed, ["third", "one"], "lacks INSERT").await;
+    assert_eq!(lost_rights(&*managed, ["one", "third"]).await, "");
     let fault = preflight(&*managed, "third").await.unwrap_err();
     assert!(fault.message.contains("never changes the first user"), "{fault}");
     assert!(fault.message.contains("revoke it from"), "{fault}");

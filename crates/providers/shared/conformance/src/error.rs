@@ -27,6 +27,8 @@ pub(crate) enum CheckError {
     LoginFails { login: &'static str, place: String, probe: Probe },
     #[error("{login} is not refused{}: {probe:?}", at_place(.place))]
     LoginNotRefused { login: &'static str, place: String, probe: Probe },
+    #[error("the old login would be kept, because the new one has other rights: {lost}")]
+    RightsLost { lost: String },
     #[error("a session of the old login is still open ({note})")]
     OldSessionOpen { note: String },
     #[error("a session of the temporary user is still open")]

@@ -375,6 +375,8 @@ impl ConformanceSuite<'_> {
             let locked_out =
                 |error| CheckError::LockedOut { error: Box::new(error), rotation: Box::new(failure) };
             trial.check_not_refused().await.map_err(locked_out)?;
+        } else if self.strategy.has_overlap() {
+            trial.check_no_lost_rights().await?;
         }
         let leaked = trial.revoke_newest().await?;
         let summary = trial_rotation::summarize_probes(&trial.retire_where_reachable(&leaked).await?);

@@ -21,7 +21,9 @@ use tokio::time::{Instant, sleep, timeout};
 use workers::{
     seal::DataKey,
     steps,
-    task::{GrantContext, OpenedVersion, ProofContext, RotationContext, StepSubject, StepTask},
+    task::{
+        GrantContext, OpenedVersion, ProofContext, RotationContext, StepSubject, StepTask, SurvivorDoubt,
+    },
 };
 
 use crate::{ApplicationSession, CheckVerdict, ConformanceSuite, TestApplication, error::CheckError};
@@ -252,6 +254,15 @@ impl<'a> TrialRotation<'a> {
         }
     }
 
+    /// Checks that the comparison of rights would not keep the previous version.
+    pub(super) async fn check_no_lost_rights(&self) -> Result<(), CheckError> {
+        let [.., old, new] = &self.versions[..] else { return Err(CheckError::NoVersion("previous")) };
+        let provider = self.suite.provider(self.suite.access.as_ref())?;
+        let lost =
+            provider.inspector().find_lost_rights(&self.suite.strategy, &old.login, &new.login).await?;
+        if lost.is_empty() { Ok(()) } else { Err(CheckError::RightsLost { lost: lost.join("; ") }) }
+    }
+
     /// Waits until the newest version works at every place that can be probed.
     pub(super) async fn wait_until_accepted(&self) -> Result<(), CheckError> {
         let newest = &self.versions.last().ok_or(CheckError::NoVersion("current"))?.login;
@@ -270,7 +281,14 @@ impl<'a> TrialRotation<'a> {
 
     async fn retire(&mut self, old: &OpenedVersion) -> Result<String, CheckError> {
         let rotation = |trial: &Self| trial.rotation(None, std::slice::from_ref(old));
-        let retired = self.run_rotation_step(Step::Retire, rotation(self)).await?;
+        // As in a cluster, a planned retirement first tests the new login and compares the rights. A revoked version is
+        // no longer tracked, and waits for neither.
+        let mut retirement = rotation(self);
+        if self.suite.strategy.has_overlap() && self.versions.iter().any(|it| it.number == old.number) {
+            retirement.proof.must_confirm_survivor = true;
+            retirement.proof.survivor_doubt = Some(SurvivorDoubt::Untested);
+        }
+        let retired = self.run_rotation_step(Step::Retire, retirement).await?;
         let accepted = hostile::places_of(&retired).map(|place| (place.place.clone(), now()));
         self.evidence.entry(old.number).or_default().accepted.extend(accepted);
         let note = self.run_to_completion(Step::Sever, rotation(self)).await?;
@@ -480,7 +498,7 @@ impl<'a> TrialRotation<'a> {
             }
             let outcome = self.run_once(&task).await;
             let is_transient = match &outcome {
-                StepOutcome::Failed { failure, .. } => failure.class.is_transient(),
+                StepOutcome::Failed { failure, .. } => failure.class.is_transient() || failure.kept.is_some(),
                 StepOutcome::Unknown { .. } | StepOutcome::StillLive { .. } => true,
                 StepOutcome::Unfinished(UnfinishedStep::Waiting { retry_after, .. }) => {
                     sleep(Duration::from_millis(retry_after.0)).await;
