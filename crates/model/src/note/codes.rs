@@ -172,9 +172,10 @@ note_codes! {
     TemporaryUserRevived "User `{user}` of {id} was enabled again at `{target}` after its end, for example by a \
         restore. Revolve disables and removes it. Check that it is gone with its sessions, and find out whether \
         it was used. If it remains, the leader's log says why.",
-    TemporaryUserUnknown "User `{user}` of an old grant or lease was enabled again at `{target}`, for example by \
-        a restore. Revolve disables and removes it. Check that it is gone with its sessions, and find out whether \
-        it was used. If it remains, the leader's log says why.",
+    TemporaryUserUnknown "User `{user}` could log in at `{target}` and is named like a temporary user of this \
+        cluster, but Revolve has no record of it. A restore may have brought it back. Revolve removes it, unless \
+        another copy of this cluster may have created it. If it remains and no cluster uses it, remove it and close \
+        its sessions.",
     PublishedWithOtherRights "`{credential}@{version}` is published with other rights than expected, because there is no value to \
         return to: {difference}. Later values inherit from it, so declare the rights that it needs, and \
         rotate again",

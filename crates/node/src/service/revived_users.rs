@@ -1,7 +1,8 @@
 //! Removes and reports the temporary users that are enabled after their grant or lease has ended.
 //!
-//! A user is this cluster's if a finished grant has its name, or if it has the cluster's mark and its grant was pruned. A
-//! failed removal is repeated for as long as the user's finding is open, because a disabled user is no longer listed.
+//! A user is removed if a finished grant has its name, or if its grant was pruned and it has the marks of this cluster and
+//! timeline. A user of another timeline is only reported, because another copy of this cluster may be using it. A failed
+//! removal is repeated for as long as the user's finding is open, because a disabled user is no longer listed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,7 +12,9 @@ use std::{
 
 use model::{State, command::RecordRevivedUser, level::Level, name::TargetName};
 use tokio::sync::Mutex;
-use workers::steps::lost_users::{has_cluster_mark, list_enabled_temporary_users, remove_lost_user};
+use workers::steps::lost_users::{
+    full_mark, has_cluster_mark, has_mark, list_enabled_temporary_users, remove_lost_user,
+};
 
 use super::context::ServiceContext;
 use crate::{features::misuse::target_survey::SurveyError, task};
@@ -55,7 +58,8 @@ pub(crate) async fn remove_revived_users(
     Ok(())
 }
 
-/// Returns the users that this target has to remove, each with its role. The role of a pruned grant is empty.
+/// Returns the users that this target has to remove, each with its role, and reports those of other timelines. The role of
+/// a pruned grant is empty.
 async fn select_own_users(
     context: &ServiceContext,
     state: &State,
@@ -79,7 +83,14 @@ async fn select_own_users(
     // A user is committed before it is created, so this state knows those that were created during the listing.
     let current = context.consensus.read().await?;
     unknown.retain(|user| current.grants().values().all(|grant| grant.principal.as_ref() != Some(user)));
-    own.extend(unknown.into_iter().map(|user| (user, String::new())));
+    let mark = full_mark(&current.cluster_name(), current.timeline_id());
+    for user in unknown {
+        if has_mark(&user, &mark) {
+            own.push((user, String::new()));
+        } else {
+            report(context, target, &user).await?;
+        }
+    }
     Ok(own)
 }
 

@@ -5,7 +5,7 @@ use futures::try_join;
 use postgres_protocol::escape::escape_literal;
 use provider_sdk::{
     Fault, PreflightIssue, TEMPORARY_PREFIX,
-    access_report::{ANYONE, AccessFact, AccessQuery, AccessReport, PASSWORD_KEY_PREFIX},
+    access_report::{ANYONE, AccessFact, AccessQuery, AccessReport, INEXACT_KEY_SUFFIX, PASSWORD_KEY_PREFIX},
 };
 use tokio_postgres::Row;
 
@@ -147,11 +147,15 @@ async fn read_abilities(
 
 /// An md5 hash has no random salt, so its digest must not be stored. The row's version stands in for it.
 async fn read_password_facts(client: &AdminSession, logins: &[String]) -> Result<Vec<AccessFact>, Fault> {
-    const QUERY: &str = "SELECT $2::text || rolname || CASE WHEN rolpassword LIKE 'md5%' THEN xmin::text \
+    const QUERY: &str = "SELECT $2::text || rolname || CASE WHEN rolpassword LIKE 'md5%' THEN xmin::text || $3::text \
             ELSE coalesce(encode(sha256(convert_to(rolpassword, 'UTF8')), 'hex'), '') END, \
         format('the password of `%s` may have been changed', rolname), 'set a new one, and terminate its sessions', \
         ARRAY[rolname::text] FROM pg_authid WHERE rolname = ANY($1)";
-    Ok(query(client, QUERY, &[&logins, &PASSWORD_KEY_PREFIX]).await?.iter().map(to_fact).collect())
+    Ok(query(client, QUERY, &[&logins, &PASSWORD_KEY_PREFIX, &INEXACT_KEY_SUFFIX])
+        .await?
+        .iter()
+        .map(to_fact)
+        .collect())
 }
 
 /// Reads logins, memberships, settings and prepared transactions. Leaves out other temporary users, because

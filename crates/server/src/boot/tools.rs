@@ -8,7 +8,10 @@ use workers::{
     StepTools,
     placement::StorePlacement,
     remote::RemoteTools,
-    steps::{TestedLeases, lost_users::mark_suffix},
+    steps::{
+        TestedLeases,
+        lost_users::{full_mark, mark_suffix},
+    },
 };
 
 pub(super) struct ClusterTools {
@@ -40,7 +43,8 @@ impl StepTools for ClusterTools {
     }
 
     fn random_suffix(&self) -> String {
-        mark_suffix(&self.inner.random_suffix(), &self.cluster.local_state().cluster_name())
+        let state = self.cluster.local_state();
+        mark_suffix(&self.inner.random_suffix(), &full_mark(&state.cluster_name(), state.timeline_id()))
     }
 
     fn capabilities(&self, target: &Target) -> Result<Capabilities, Fault> {

@@ -13,7 +13,7 @@ use model::{
 };
 use provider_sdk::{
     Fault, Login, Probe, Provider, TEMPORARY_PREFIX,
-    access_report::{ANYONE, AccessFact, AccessQuery, AccessReport, PASSWORD_KEY_PREFIX},
+    access_report::{ANYONE, AccessFact, AccessQuery, AccessReport, INEXACT_KEY_SUFFIX, PASSWORD_KEY_PREFIX},
 };
 use sha2::{Digest as _, Sha256};
 
@@ -63,8 +63,12 @@ pub(super) async fn record_baseline(
 }
 
 fn to_baseline(report: AccessReport) -> (AccessBaseline, Vec<String>) {
-    let facts: BTreeSet<u64> =
+    let mut facts: BTreeSet<u64> =
         report.facts.iter().filter_map(|fact| fact.key.as_deref().map(digest)).collect();
+    let is_exact_hash =
+        |key: &str| key.starts_with(PASSWORD_KEY_PREFIX) && !key.ends_with(INEXACT_KEY_SUFFIX);
+    let hashes = report.facts.iter().filter(|fact| fact.key.as_deref().is_some_and(is_exact_hash));
+    facts.extend(hashes.flat_map(|fact| &fact.beneficiaries).map(String::as_str).map(known_hash_digest));
     let facts = (facts.len() <= caps::MAX_BASELINE_FACTS).then_some(facts);
     (
         AccessBaseline { facts, marker: report.marker, logins: report.logins, refused: BTreeSet::new() },
@@ -90,12 +94,13 @@ pub(super) async fn compare(
         }
         comparison.not_compared.clone_from(&report.gaps);
         test_passwords(&mut comparison, context, &report, provider).await;
-        if known_facts(grant, baseline, &report).is_none() {
+        if let Some(known) = known_facts(grant, baseline, &report) {
+            compare_passwords(&mut comparison, known, &report.facts);
+        } else {
             comparison.not_compared.push(
                 "users, memberships and privileges, because they were not recorded at the start".to_owned(),
             );
         }
-        comparison.changed_passwords = list_changed_passwords(grant, baseline, &report);
         let mut changes = list_changes(grant, baseline, report);
         if changes.iter().any(|change| !change.beneficiaries.is_empty()) {
             tokio::time::sleep(CONFIRMATION_PAUSE).await;
@@ -137,15 +142,22 @@ fn known_facts<'a>(
     if is_comparable { baseline.facts.as_ref() } else { None }
 }
 
-fn list_changed_passwords(
-    grant: &GrantContext,
-    baseline: &AccessBaseline,
-    report: &AccessReport,
-) -> BTreeSet<String> {
-    let Some(known) = known_facts(grant, baseline, report) else { return BTreeSet::new() };
+/// Marks, among the facts of a baseline, that they include the exact hash of this login's password.
+fn known_hash_digest(login: &str) -> u64 {
+    digest(&format!("known hash of {login}"))
+}
+
+/// A password counts as changed only if its earlier hash is known, because an application may lose a login for that.
+fn compare_passwords(comparison: &mut AccessComparison, known: &BTreeSet<u64>, facts: &[AccessFact]) {
     let is_new_password = |key: &str| key.starts_with(PASSWORD_KEY_PREFIX) && !known.contains(&digest(key));
-    let changed = report.facts.iter().filter(|fact| fact.key.as_deref().is_some_and(is_new_password));
-    changed.flat_map(|fact| fact.beneficiaries.clone()).collect()
+    let new = facts.iter().filter(|fact| fact.key.as_deref().is_some_and(is_new_password));
+    for login in new.flat_map(|fact| &fact.beneficiaries) {
+        if known.contains(&known_hash_digest(login)) {
+            comparison.changed_passwords.insert(login.clone());
+        } else {
+            comparison.hidden_passwords.insert(login.clone());
+        }
+    }
 }
 
 fn list_changes(grant: &GrantContext, baseline: &AccessBaseline, report: AccessReport) -> Vec<AccessChange> {
@@ -299,4 +311,30 @@ async fn report_logins(provider: &dyn Provider) -> Result<Option<AccessReport>, 
 fn digest(key: &str) -> u64 {
     let hash = Sha256::digest(key);
     u64::from_be_bytes(*hash.first_chunk().expect("a digest has 32 bytes"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_counts_as_changed_only_if_its_earlier_hash_is_known() {
+        let facts = |hash: &str| {
+            vec![AccessFact {
+                key: Some(format!("{PASSWORD_KEY_PREFIX}idle{hash}")),
+                description: String::new(),
+                advice: String::new(),
+                beneficiaries: vec!["idle".to_owned()],
+            }]
+        };
+        let inexact = facts(INEXACT_KEY_SUFFIX);
+        for (before, expected) in
+            [(facts("b"), (0, 0)), (facts("a"), (1, 0)), (inexact, (0, 1)), (Vec::new(), (0, 1))]
+        {
+            let (baseline, _) = to_baseline(AccessReport { facts: before, ..AccessReport::default() });
+            let mut comparison = AccessComparison::default();
+            compare_passwords(&mut comparison, &baseline.facts.unwrap(), &facts("b"));
+            assert_eq!((comparison.changed_passwords.len(), comparison.hidden_passwords.len()), expected);
+        }
+    }
 }

@@ -8,19 +8,37 @@ use provider_sdk::{Fault, Login, RetireRequest, TEMPORARY_PREFIX};
 use super::{StepTools, check::survey_sessions, describe_closed_sessions};
 use crate::{deadline::respond_within, remote::none_if_unknown, task::TargetCheck, thread_pool};
 
-/// The mark is this many characters from the start of the cluster's name. Two clusters that shared a mark and a server
-/// would remove each other's users, and 28 bits make that negligible.
-const MARK_LENGTH: usize = 7;
+/// The cluster's mark is this many characters from the start of its name.
+const CLUSTER_MARK_LENGTH: usize = 5;
+/// The timeline's mark is two digits in base 36.
+const TIMELINE_MARKS: u64 = 36 * 36;
 
-/// Puts the cluster's mark into the random end of a name, whose length stays the same.
+/// The cluster's mark followed by that of its timeline. A restored copy has the name of its original, and both may be running.
 #[must_use]
-pub fn mark_suffix(suffix: &str, cluster: &str) -> String {
-    cluster.chars().take(MARK_LENGTH).chain(suffix.chars().skip(MARK_LENGTH)).collect()
+pub fn full_mark(cluster: &str, timeline: u64) -> String {
+    // A restored copy never gets the mark of a cluster that was not restored.
+    let offset = if timeline == 0 { 0 } else { 1 + timeline % (TIMELINE_MARKS - 1) };
+    let number = u64::from_str_radix(cluster, 16).unwrap_or_default() % TIMELINE_MARKS + offset;
+    let digits = [number / 36 % 36, number % 36];
+    let digits = digits.into_iter().filter_map(|digit| char::from_digit(u32::try_from(digit).ok()?, 36));
+    cluster.chars().take(CLUSTER_MARK_LENGTH).chain(digits).collect()
+}
+
+/// Puts `mark` at the start of the random end of a name, whose length stays the same.
+#[must_use]
+pub fn mark_suffix(suffix: &str, mark: &str) -> String {
+    mark.chars().chain(suffix.chars().skip(mark.len())).collect()
 }
 
 #[must_use]
+pub fn has_mark(user: &str, mark: &str) -> bool {
+    user.rsplit_once('_').is_some_and(|(_, suffix)| suffix.starts_with(mark))
+}
+
+/// Whether this cluster created the user, on any timeline.
+#[must_use]
 pub fn has_cluster_mark(user: &str, cluster: &str) -> bool {
-    user.rsplit_once('_').is_some_and(|(_, suffix)| mark_suffix(suffix, cluster) == suffix)
+    cluster.get(..CLUSTER_MARK_LENGTH).is_some_and(|mark| has_mark(user, mark))
 }
 
 /// The temporary users that may log in or have a session. Fails unless every server of the target lists both.
@@ -91,4 +109,22 @@ pub async fn remove_lost_user(
         provider.temporary_users().remove_user(&stand_in.principal, &role).await
     };
     thread_pool::run(secrets, async move { respond_within(within, remove).await? }).await?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restored_copy_shares_only_the_cluster_mark_with_its_original() {
+        let cluster = "0123456789abcdef";
+        for timeline in 1..=2 * TIMELINE_MARKS {
+            let mark = full_mark(cluster, timeline);
+            let user = format!("revolve_bg_1_{}", mark_suffix("zzzzzzzzzz", &mark));
+            assert_eq!(user.len(), "revolve_bg_1_zzzzzzzzzz".len());
+            assert!(has_mark(&user, &mark) && has_cluster_mark(&user, cluster), "{user}");
+            assert!(!has_mark(&user, &full_mark(cluster, 0)), "{user}");
+            assert!(!has_cluster_mark(&user, "0123556789abcdef"), "{user}");
+        }
+    }
 }

@@ -68,7 +68,7 @@ pub struct AccessComparison {
     pub changes: Vec<AccessChange>,
     pub not_compared: Vec<String>,
     pub tests: Vec<ValueTest>,
-    /// The enabled logins whose passwords the role can change, and which could be neither read nor tested.
+    /// The enabled logins whose passwords the role can change, and which could be neither compared nor tested.
     pub hidden_passwords: BTreeSet<String>,
     /// The logins whose password hashes differ from the baseline.
     pub changed_passwords: BTreeSet<String>,

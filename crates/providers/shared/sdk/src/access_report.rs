@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 pub const ANYONE: &str = "*";
 /// Starts the [`AccessFact::key`] of a login's password.
 pub const PASSWORD_KEY_PREFIX: &str = "password ";
+/// Ends such a key if it can also change while the password stays the same.
+pub const INEXACT_KEY_SUFFIX: &str = " (inexact)";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct AccessQuery {
