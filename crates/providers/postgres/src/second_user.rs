@@ -94,6 +94,7 @@ impl UserPair<'_> {
         // A managed second user mirrors the first, so switching back to the first loses no role that was intended.
         if is_from_first || !self.is_managed() {
             issues.extend(roles::check(self.session(), switch, &databases).await?);
+            issues.extend(roles::check_connection_limit(switch));
         }
         issues.extend(objects::check(self, switch, &databases, &shared).await?);
         issues.retain(|issue| issue.severity > IssueSeverity::Notice);

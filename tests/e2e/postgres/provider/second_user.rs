@@ -332,8 +332,12 @@ async fn the_old_user_stays_while_it_has_a_right_that_the_new_one_lacks() {
     assert!(outcome.to_string().contains("`owner` has REPLICATION"), "{outcome}");
     stage.run_as(&first, "SELECT 1").await;
 
+    stage.sql("postgres", "ALTER ROLE owner NOREPLICATION; ALTER ROLE owner_b CONNECTION LIMIT 5").await;
+    let outcome = stage.perform(Step::Retire, &retirement).await;
+    assert!(outcome.to_string().contains("lower connection limit"), "{outcome}");
+
     // A right that only the new user has takes no application down.
-    stage.sql("postgres", "ALTER ROLE owner NOREPLICATION; GRANT pg_monitor TO owner_b").await;
+    stage.sql("postgres", "ALTER ROLE owner_b CONNECTION LIMIT -1; GRANT pg_monitor TO owner_b").await;
     expect_success(&stage.perform(Step::Retire, &retirement).await);
 }
 
