@@ -356,6 +356,10 @@ impl<H: ValueSink> FeedFollower<H> {
                 tracing::error!(credential = name, "the new value is not in use: {detail}");
                 pending.failure = Some(detail.clone());
                 self.unblock_replacement(client, name, pending).await?;
+                if pending.has_started_behind() {
+                    // The application fails with the replaced version too, so the retry asks the cluster again.
+                    pending.failed_value = None;
+                }
                 if pending.has_started_behind() || pending.acknowledged_failure.as_ref() == Some(&detail) {
                     pending.schedule_retry();
                     return Ok(());

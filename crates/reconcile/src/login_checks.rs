@@ -55,7 +55,7 @@ pub async fn run(context: ReconcileContext, shutdown: CancellationToken) {
             // another.
             let check_and_pause = async {
                 let pause = check_next_batch(&context, &state, &mut cursor).await;
-                sleep_unless_confirmed(&context, state.is_observing(), pause).await;
+                sleep_unless_awaited(&context, state.is_observing(), pause).await;
             };
             if shutdown.run_until_cancelled(check_and_pause).await.is_none() {
                 return;
@@ -69,12 +69,15 @@ pub async fn run(context: ReconcileContext, shutdown: CancellationToken) {
     }
 }
 
-/// Sleeps for `remaining`, but wakes early when a restore is confirmed, because applications wait for the next checks.
-async fn sleep_unless_confirmed(context: &ReconcileContext, was_observing: bool, mut remaining: Duration) {
-    while was_observing && remaining > MIN_PAUSE {
-        context.runtime.sleep(MIN_PAUSE).await;
-        remaining -= MIN_PAUSE;
-        if !context.consensus.local().is_observing() {
+/// Sleeps for `remaining`, but wakes early when applications wait for the next checks: after a restore was confirmed, or
+/// while a failed test halts their rollout.
+async fn sleep_unless_awaited(context: &ReconcileContext, was_observing: bool, mut remaining: Duration) {
+    let step = if was_observing { MIN_PAUSE } else { POLL_INTERVAL };
+    while remaining > step {
+        context.runtime.sleep(step).await;
+        remaining -= step;
+        let state = context.consensus.local();
+        if (was_observing && !state.is_observing()) || state.has_new_login_to_retest(context.runtime.now()) {
             return;
         }
     }

@@ -78,6 +78,16 @@ impl DemoStage {
         }
     }
 
+    /// Replaces all passwords of a user, as an administrator would without telling Revolve.
+    pub async fn set_passwords(&self, user: &str, passwords: &[&str]) {
+        let admin = super::Login { version: 0, username: ADMIN.into(), password: ADMIN_PASSWORD.into() };
+        let mut session = self.log_in(&admin).await.unwrap();
+        assert_eq!(session.send(&format!("FORGET {user}")).await.unwrap(), "OK");
+        for password in passwords {
+            self.service.add_password(&Login::new(user, SecretString::from(*password)));
+        }
+    }
+
     /// Declares a credential and its schedule for each name and timing.
     pub async fn declare(&self, timings: &[(String, v1::Timing)]) {
         let mut resources = vec![identity().into(), self.target().into()];

@@ -247,6 +247,9 @@ impl State {
         if !is_testable {
             return false;
         }
+        if self.new_login_to_retest(&credential.name, now) == Some(version.number) {
+            return true;
+        }
         if let Some(rotation) = credential.rotation.and_then(|id| self.rotations().get(&id)) {
             // An overlap can last for days, and a refusal that has been put right must not be reported until its end.
             return rotation.stage == RotationStage::Drain

@@ -14,7 +14,7 @@ use workers::StepTools;
 
 use super::{
     call::ApiCall,
-    feed::{CheckpointCache, InstanceConnections, webhooks},
+    feed::{CheckpointCache, InstanceConnections, NewLoginTests, webhooks},
     feed_batches::FeedBatches,
     limits::{ConcurrencyLimit, ServiceLimits, ServiceLoad, StreamLimit},
     lost_users::UnremovedUsers,
@@ -86,6 +86,7 @@ pub struct ServiceParts {
     pub(crate) operator_commits: tokio::sync::Mutex<()>,
     pub feed_batches: FeedBatches,
     pub(crate) connections: InstanceConnections,
+    pub(crate) new_login_tests: NewLoginTests,
     pub(crate) issuers: IssuerRegistry,
     pub policy_evaluator: PolicyEvaluator,
     pub(crate) checkpoints: CheckpointCache,
@@ -120,6 +121,7 @@ impl ServiceContext {
             feed_batches: FeedBatches::new(Arc::clone(&consensus), limits.feed_linger),
             checkpoints: CheckpointCache::default(),
             connections: InstanceConnections::default(),
+            new_login_tests: NewLoginTests::default(),
             issuers: IssuerRegistry::default(),
             policy_evaluator: PolicyEvaluator::default(),
             refusals: Arc::default(),

@@ -9,9 +9,11 @@ use revolve_client::v1;
 use super::{AgentEnv, CONSUMER, consumer, policy, read};
 
 /// Logs its starts and stops under the name in `$0`, cannot start while `broken` exists, and does not outlive `revolve exec`.
+/// Writes its password to `$0.password`.
 const REPLICA: &str = r#"
     trap 'echo "$0 stops" >>log; exit' TERM
     if [ -e broken ]; then exit 3; fi
+    printf %s "$ORDERS_DB_PASSWORD" >"$0.password"
     echo "$0 starts" >>log
     while kill -0 $PPID; do sleep 0.2 & wait $!; done
 "#;
@@ -91,6 +93,67 @@ async fn a_crash_halts_the_rollout_until_an_abort_or_a_working_replacement() {
     }
 }
 
+// The CLI blocks its thread until the demo target, which runs in this process, has responded.
+#[tokio::test(flavor = "multi_thread")]
+async fn no_replica_restarts_or_starts_with_a_login_that_the_target_refuses() {
+    let env = start(1).await;
+    let mut replicas = ["web1", "web2"].map(|name| named_instance(&env, name));
+    wait_for_lines(&env, replicas.len()).await;
+    wait_until_serving(&env, replicas.len()).await;
+    let old = env.secret().await;
+
+    replicas.iter_mut().for_each(Child::pause);
+    let id = env.trigger().await;
+    env.wait_for_rotation(&id, "published", |it| it.stage == "drain").await;
+    let new = env.secret().await;
+    env.stage.set_passwords(&old.username, &[&old.password]).await;
+    replicas.iter_mut().for_each(Child::resume);
+    wait_for_halt(&env, "has not passed its last test").await;
+
+    let _added = named_instance(&env, "web3");
+    assert_eq!(wait_for_lines(&env, 1).await, ["web3 starts"]);
+    wait_until_waiting(&env, 3).await;
+    let names = ["web1", "web2", "web3"];
+    assert!(all_use(&env, &names, &old.password) && take_log(&env).is_empty());
+    assert_eq!(env.rotation(&id).await.stage, "drain");
+
+    env.stage.set_passwords(&old.username, &[&old.password, &new.password]).await;
+    let output = env.stage.cluster.cli(["credential", "check", CREDENTIAL]);
+    assert!(output.status.success(), "{output:?}");
+    env.wait_until_settled(&id).await;
+    assert!(all_use(&env, &names, &new.password));
+}
+
+#[tokio::test]
+async fn after_a_crash_only_the_failed_replica_starts_with_the_new_version() {
+    let env = start(1).await;
+    let names = ["web1", "web2"];
+    let mut replicas = names.map(|name| named_instance(&env, name));
+    wait_for_lines(&env, replicas.len()).await;
+    wait_until_serving(&env, replicas.len()).await;
+    let old = env.secret().await;
+
+    env.write("broken", "", 0o600);
+    let id = env.trigger().await;
+    let crashed = eventually("a replica to crash", WITHIN, async || {
+        replicas.iter_mut().position(|replica| replica.exit_status().is_some())
+    })
+    .await;
+    wait_for_halt(&env, "exit status: 3").await;
+    fs::remove_file(env.path("broken")).unwrap();
+    take_log(&env);
+
+    // A new replica would count as the replacement, so this is another program of the consumer.
+    let _worker = named_instance(&env, "worker");
+    assert_eq!(wait_for_lines(&env, 1).await, ["worker starts"]);
+    wait_until_waiting(&env, 2).await;
+    assert!(all_use(&env, &["worker", names[1 - crashed]], &old.password));
+
+    replicas[crashed] = named_instance(&env, names[crashed]);
+    env.wait_until_settled(&id).await;
+    assert!(all_use(&env, &["worker", names[0], names[1]], &env.secret().await.password));
+}
+
 #[tokio::test]
 async fn a_command_that_finishes_after_its_restart_does_not_halt_the_rollout() {
     let env = start(1).await;
@@ -132,6 +195,32 @@ fn replica(env: &AgentEnv, name: &str) -> Child {
     let mut command = env.revolve(["exec", "--credential", CREDENTIAL, "--consumer", CONSUMER]);
     command.args(["--grace", "100ms", "--", "bash", "-c", REPLICA, name]);
     Child::spawn(name, env.folder.path(), command)
+}
+
+/// Instances whose names differ only in their digits count as replicas of one program.
+fn named_instance(env: &AgentEnv, name: &str) -> Child {
+    let mut command = env.revolve(["exec", "--credential", CREDENTIAL, "--consumer", CONSUMER]);
+    command.args(["--instance", name, "--grace", "100ms", "--", "bash", "-c", REPLICA, name]);
+    Child::spawn(name, env.folder.path(), command)
+}
+
+fn all_use(env: &AgentEnv, names: &[&str], password: &str) -> bool {
+    names.iter().all(|name| read(&env.path(&format!("{name}.password"))) == password)
+}
+
+async fn wait_for_halt(env: &AgentEnv, cause: &str) {
+    eventually("the rollout to halt", WITHIN, async || {
+        let findings = env.stage.status().await.findings;
+        findings.iter().any(|it| it.kind == "rollout-halted" && it.text.contains(cause))
+    })
+    .await;
+}
+
+async fn wait_until_waiting(env: &AgentEnv, count: usize) {
+    eventually("the instances to be refused a restart", WITHIN, async || {
+        instances_with(env, &["waiting to restart"]).await.len() == count
+    })
+    .await;
 }
 
 /// Waits until the cluster counts exactly `count` instances as serving.

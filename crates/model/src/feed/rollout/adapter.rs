@@ -63,15 +63,18 @@ impl State {
         let condition = self.condition_of_old_values(consumer, instance, turn.revision);
         let mut fleet = self.fleet_of(consumer, self.now());
         let index = self.instances_of(&consumer.name).position(|(name, _)| name == instance);
-        if condition > ValueCondition::Working || index.is_some_and(|it| fleet.instances[it].may_restart()) {
+        if condition != ValueCondition::Working || index.is_some_and(|it| fleet.instances[it].may_restart()) {
             return Vec::new();
         }
         let is_turn_free = index.is_none_or(|index| {
             request_turn(&mut fleet, index, condition);
             fleet.instances[index].may_restart()
         });
+        if !is_turn_free {
+            return Vec::new();
+        }
         self.credentials_awaiting_receipt(consumer, instance)
-            .filter_map(|it| self.new_login_to_test(&it.name, (&consumer.name, instance), is_turn_free, now))
+            .filter_map(|it| self.new_login_to_test(&it.name, now))
             .collect()
     }
 

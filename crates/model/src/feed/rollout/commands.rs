@@ -170,7 +170,7 @@ impl ReportInstanceState {
     #[must_use]
     pub fn logins_to_test<'a>(&self, state: &'a State, now: Time) -> Vec<&'a Version> {
         let condition = self.condition(state);
-        if !self.report.wants_restart || condition > ValueCondition::Working {
+        if !self.report.wants_restart || condition != ValueCondition::Working {
             return Vec::new();
         }
         let index = state.instances_of(&self.consumer).position(|(name, _)| name == self.instance);
@@ -182,11 +182,10 @@ impl ReportInstanceState {
             return Vec::new();
         }
         fleet.report(index, self.report, condition);
-        let (key, is_turn_free) =
-            ((&self.consumer, self.instance.as_str()), fleet.instances[index].may_restart());
-        self.outdated_credentials(state)
-            .filter_map(|name| state.new_login_to_test(name, key, is_turn_free, now))
-            .collect()
+        if !fleet.instances[index].may_restart() {
+            return Vec::new();
+        }
+        self.outdated_credentials(state).filter_map(|name| state.new_login_to_test(name, now)).collect()
     }
 
     fn outdated_credentials<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a CredentialName> {

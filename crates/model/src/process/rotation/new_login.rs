@@ -3,7 +3,8 @@
 //!
 //! - While the last test has failed, no instance gives up an old value that works.
 //! - An inconclusive test counts as failed, unless the login could not be tested everywhere when it was verified.
-//! - A failed test is repeated while an instance waits. The pauses grow, because failed logins can lock an account.
+//! - Only the leader's login checks repeat a failed test, because an instance's node may be unable to reach the target.
+//!   A refusal is repeated rarely, because failed logins can lock an account.
 //!
 //! This applies from feature level 6 on.
 
@@ -18,6 +19,8 @@ use crate::{
 
 const MIN_PAUSE: Span = Span::seconds(5);
 const MAX_PAUSE_WHILE_UNKNOWN: Span = Span::minutes(1);
+/// How long a recorded success replaces the test before a turn.
+const PASSED_TEST_VALIDITY: Span = Span::seconds(10);
 
 impl Version {
     /// Whether its verification has succeeded at every place, so that an inconclusive test is a change for the worse.
@@ -41,31 +44,39 @@ impl State {
     ) -> Option<(Time, &str)> {
         let (_, new) = self.new_login_of(&rotation.credential)?;
         let (_, at, reason) = self.failed_test_of(new)?;
-        self.first_waiting_instance(consumer, new).map(|_| (at, reason))
+        self.has_instance_waiting_for(consumer, new).then_some((at, reason))
     }
 
-    /// The version to test before an instance's request for a turn is decided. `is_turn_free` says whether the restart
-    /// budget would grant it.
-    pub(crate) fn new_login_to_test(
-        &self,
-        credential: &CredentialName,
-        (consumer, instance): (&ConsumerName, &str),
-        is_turn_free: bool,
-        now: Time,
-    ) -> Option<&Version> {
+    /// The version to test before an instance gets a turn that the restart budget would grant.
+    pub(crate) fn new_login_to_test(&self, credential: &CredentialName, now: Time) -> Option<&Version> {
         let (rotation, new) = self.new_login_of(credential)?;
-        let Some((found, at, _)) = self.failed_test_of(new) else {
-            // A search could mistake the test login for an application.
-            let is_searching = rotation.watch.replica_search.is_running() || self.is_searching(rotation);
-            return (is_turn_free && !is_searching).then_some(new);
-        };
-        let longest = if found == Liveness::Unknown {
-            MAX_PAUSE_WHILE_UNKNOWN
+        let last = self.login_checks().get(&(credential.clone(), new.number));
+        let has_just_passed =
+            last.is_some_and(|it| it.found == Liveness::Live && now < it.at.plus(PASSED_TEST_VALIDITY));
+        // A search could mistake the test login for an application.
+        let is_searching = rotation.watch.replica_search.is_running() || self.is_searching(rotation);
+        (!has_just_passed && !is_searching).then_some(new)
+    }
+
+    /// Whether any halted rollout waits for a login check that is due.
+    #[must_use]
+    pub fn has_new_login_to_retest(&self, now: Time) -> bool {
+        let mut rotations = self.announced.iter().filter_map(|id| self.rotations().get(id));
+        rotations.any(|rotation| self.new_login_to_retest(&rotation.credential, now).is_some())
+    }
+
+    /// The number of the new version, if an instance waits because its test has failed, and the pause is over.
+    pub(crate) fn new_login_to_retest(&self, credential: &CredentialName, now: Time) -> Option<u32> {
+        let (_, new) = self.new_login_of(credential)?;
+        let (found, at, _) = self.failed_test_of(new)?;
+        let pause = if found == Liveness::Unknown {
+            at.since(new.verified.unwrap_or(new.created)).clamp(MIN_PAUSE, MAX_PAUSE_WHILE_UNKNOWN)
         } else {
             caps::REFUSED_LOGIN_CHECK_INTERVAL
         };
-        let pause = at.since(new.verified.unwrap_or(new.created)).clamp(MIN_PAUSE, longest);
-        (at.plus(pause) <= now && self.first_waiting_instance(consumer, new) == Some(instance)).then_some(new)
+        let is_due = at.plus(pause) <= now
+            && self.consumers().values().any(|it| self.has_instance_waiting_for(&it.name, new));
+        is_due.then_some(new.number)
     }
 
     fn new_login_of(&self, credential: &CredentialName) -> Option<(&Rotation, &Version)> {
@@ -90,13 +101,12 @@ impl State {
         has_failed.then_some((check.found, check.at, check.note.as_str()))
     }
 
-    fn first_waiting_instance(&self, consumer: &ConsumerName, new: &Version) -> Option<&str> {
-        let waiting = self.instances_of(consumer).find(|(_, row)| {
+    fn has_instance_waiting_for(&self, consumer: &ConsumerName, new: &Version) -> bool {
+        self.instances_of(consumer).any(|(_, row)| {
             row.status.is_waiting
                 && !row.status.is_gone(self.now())
                 && row.follows(&new.credential)
                 && row.versions.get(&new.credential) != Some(&new.number)
-        });
-        waiting.map(|(name, _)| name)
+        })
     }
 }

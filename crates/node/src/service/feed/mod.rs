@@ -5,6 +5,7 @@ mod connections;
 mod cursor;
 mod delivery;
 mod instance;
+mod new_login;
 mod poll;
 mod restart;
 pub mod signals;
@@ -34,6 +35,7 @@ use model::{
     name::ConsumerName,
     refusal::Code,
 };
+pub(crate) use new_login::NewLoginTests;
 pub use poll::PollOptions;
 pub(crate) use poll::PollResult;
 use tonic::{Request, Response, Status};

@@ -1,14 +1,10 @@
 //! Records the states of a consumer's instances, and answers their requests to restart.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc};
 
 use api::v1;
-use futures::future::join_all;
 use model::{
-    State,
-    command::{
-        LoginCheckResult, RecordLoginChecks, ReportInstanceState, ReportLostKey, StoreCheckResult, TakeTurn,
-    },
+    command::{ReportInstanceState, ReportLostKey, TakeTurn},
     feed::{
         budget::{InstanceState, StateReport, ValueCondition},
         turn::SwitchPermission,
@@ -16,25 +12,18 @@ use model::{
     level::Level,
     name::ConsumerName,
     outcome::CommandEffect,
-    process::attempt::Liveness,
     refusal::Code,
-    resource::credential::{KeyTimes, Version},
 };
-use provider_sdk::{Fault, Probe};
 use tonic::{Request, Response, Status};
 use v1::restart_service_server::{RestartService, RestartServiceServer};
 
-use super::{FeedHandler, MAX_REQUEST_BYTES, caller_consumer};
+use super::{FeedHandler, MAX_REQUEST_BYTES, caller_consumer, new_login::test_new_logins};
 use crate::{
     auth::permission::Action,
     error::CallError,
     notification::cluster_id,
     service::{call::ApiCall, context::ServiceContext},
-    task,
 };
-
-/// Less than the ten seconds for which an agent waits for a response.
-const TEST_LOGIN_TIMEOUT: Duration = Duration::from_secs(8);
 
 impl RestartService for FeedHandler {
     api::rpc_method!(FeedHandler::report_state(v1::ReportStateRequest) -> v1::ReportStateResponse = FeedHandler::handle_report_state);
@@ -148,66 +137,6 @@ async fn report_state(
         response.may_acknowledge = row.status.state == InstanceState::Finished && !response.should_listen;
     }
     Ok(response)
-}
-
-/// Tests the logins that an instance is about to restart with. Returns whether a result was recorded.
-async fn test_new_logins(call: &ApiCall, state: &State, versions: Vec<&Version>) -> Result<bool, CallError> {
-    let mut tests = Vec::new();
-    for version in versions {
-        tests.push(test_new_login(call, state, version));
-    }
-    let mut command = RecordLoginChecks { login_checks: Vec::new(), stores: Vec::new() };
-    for result in join_all(tests).await.into_iter().flatten() {
-        // The stores were not checked, so their problems stay.
-        let last = state.login_checks().get(&(result.credential.clone(), result.version));
-        command.stores.extend(last.map(|last| StoreCheckResult {
-            credential: last.credential.clone(),
-            version: last.version,
-            problems: last.stores.clone(),
-            repairs: String::new(),
-            first_servers: Vec::new(),
-        }));
-        command.login_checks.push(result);
-    }
-    if command.login_checks.is_empty() {
-        return Ok(false);
-    }
-    call.context.consensus.propose("system".into(), command.into()).await??;
-    Ok(true)
-}
-
-/// Returns the result to record, if any.
-async fn test_new_login(call: &ApiCall, state: &State, version: &Version) -> Option<LoginCheckResult> {
-    let (name, tools) = (&version.credential, &call.context.tools);
-    let target = state.targets().get(&state.credentials().get(name)?.target)?;
-    let has_independent_places = tools.key_rules(target).has_independent_places;
-    let request = task::build_login_probe(state, &*call.context.keys, name, version.number);
-    let probe = match request {
-        Ok(request) => workers::steps::probe_login(request, Arc::clone(tools), TEST_LOGIN_TIMEOUT).await,
-        Err(error) => Probe::Unknown(Fault::retryable(error.to_string())),
-    };
-    let last = state.login_checks().get(&(name.clone(), version.number));
-    let failure = last.filter(|it| it.found != Liveness::Live).map(|it| (it.found, it.note.clone()));
-    let result = match probe {
-        Probe::Live | Probe::Admitted(_) => failure.map(|_| (Liveness::Live, String::new())),
-        // A host that is down, or has yet to get the value, must not delay the others.
-        Probe::Refused(reason) if !has_independent_places || version.is_verified_everywhere() => {
-            Some((Liveness::Refused, reason))
-        }
-        Probe::Unknown(fault) if !has_independent_places && version.is_verified_everywhere() => failure
-            .filter(|(found, _)| *found != Liveness::Unknown)
-            .or(Some((Liveness::Unknown, fault.message))),
-        // An earlier failure stands, and is recorded again to start the next pause.
-        Probe::Refused(_) | Probe::Unknown(_) | Probe::Untestable(_) => failure,
-    };
-    result.map(|(found, note)| LoginCheckResult {
-        credential: name.clone(),
-        version: version.number,
-        found,
-        note,
-        times: KeyTimes::default(),
-        rights: None,
-    })
 }
 
 fn parse_report(

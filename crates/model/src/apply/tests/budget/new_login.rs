@@ -81,17 +81,32 @@ impl Rollout {
 }
 
 #[test]
-fn the_new_login_is_tested_before_each_turn_and_again_after_a_pause() {
+fn the_new_login_is_tested_before_each_turn() {
     let mut rollout = Rollout::rotating(3, &["a", "b", "c"]);
     assert!(rollout.is_tested_for("a", Span(0)) && rollout.may_restart("a"));
     assert!(!rollout.is_tested_for("b", Span(0)), "no turn is free");
     rollout.report("a", Serving, 2, false);
     assert!(rollout.is_tested_for("b", Span(0)));
-    rollout.record_test(Liveness::Refused);
-    assert!(!rollout.may_restart("b") && !rollout.may_restart("c"));
-    let pause = caps::REFUSED_LOGIN_CHECK_INTERVAL;
-    assert!(!rollout.is_tested_for("b", Span(0)));
-    assert!(rollout.is_tested_for("b", pause) && !rollout.is_tested_for("c", pause));
+}
+
+#[test]
+fn the_leader_repeats_a_failed_test_and_its_result_counts_at_every_node() {
+    let refusal_pause = caps::REFUSED_LOGIN_CHECK_INTERVAL;
+    for (found, early, due) in
+        [(Liveness::Unknown, Span(0), Span::minutes(1)), (Liveness::Refused, Span::minutes(5), refusal_pause)]
+    {
+        let mut rollout = Rollout::rotating(2, &["a", "b"]);
+        rollout.record_test(found);
+        assert!(!rollout.may_restart("a") && !rollout.is_tested_for("a", due));
+        let state = &rollout.machine.state;
+        for (after, is_due) in [(early, false), (due, true)] {
+            let now = state.now().plus(after);
+            assert_eq!(state.has_new_login_to_retest(now), is_due, "{found:?}");
+            assert_eq!(state.versions_due_for_login_check(None, now).any(|it| it.number == 2), is_due);
+        }
+        rollout.record_test(Liveness::Live);
+        assert!(!rollout.is_tested_for("a", Span(0)) && rollout.is_tested_for("a", Span::minutes(1)));
+    }
 }
 
 #[test]
