@@ -51,6 +51,19 @@ def test_a_version_missing_from_a_snapshot_is_revoked() -> None:
     assert not table.is_revoked("orders-db", 2)
 
 
+def test_a_snapshot_does_not_bring_back_a_revoked_version() -> None:
+    def snapshot(version: int) -> Snapshot:
+        return Snapshot(revision=9, versions=(Version(credential="orders-db", version=version, state="active"),))
+
+    for revocation in (event("credential-revoked", 1, "key-compromise"), snapshot(2)):
+        table = RevocationTable()
+        table.observe(revocation)
+        table.observe(snapshot(1))
+        assert table.is_revoked("orders-db", 1)
+        table.observe(snapshot(3))
+        assert not table.is_revoked("orders-db", 3)
+
+
 def test_unknown_event_kinds_and_states_are_treated_as_revoked() -> None:
     table = RevocationTable()
     table.observe(event("credential-quarantined", 2))

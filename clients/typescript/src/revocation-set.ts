@@ -65,18 +65,29 @@ export class RevocationTable {
 
   observe(update: Update): void {
     if (update.kind === "snapshot") {
+      // Revocations are permanent, but a restored cluster may have lost one.
+      const listed = update.versions.map((row) => ({ ...row, wasRevoked: this.#wasRevoked(row) }));
       this.#hasSnapshot = true;
       this.#versions = new Map();
-      for (const { credential, version, state } of update.versions) {
+      for (const { credential, version, state, wasRevoked } of listed) {
         // Fail closed on an unknown state from a newer cluster.
         const isKnown = ["active", "tainted", "held"].includes(state);
-        this.#versionsOf(credential).set(version, isKnown ? state : "revoked");
+        this.#versionsOf(credential).set(version, isKnown && !wasRevoked ? state : "revoked");
       }
     } else if (update.kind === "grant-ended") {
       this.#endedGrants.add(update.grant ?? "");
     } else if (update.credential !== null && update.version !== null) {
       this.#apply(update, this.#versionsOf(update.credential), update.version);
     }
+  }
+
+  #wasRevoked({ credential, version }: { credential: string; version: number }): boolean {
+    const known = this.#versions.get(credential) ?? new Map<number, Standing>();
+    if (known.has(version)) {
+      return known.get(version) === "revoked";
+    }
+    // A snapshot shows a revocation by omitting the version although it lists a newer one.
+    return this.#hasSnapshot && [...known.keys()].some((number) => number > version);
   }
 
   #apply(event: Event, versions: Map<number, Standing>, version: number): void {

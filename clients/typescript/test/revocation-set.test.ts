@@ -33,6 +33,20 @@ test("a hold can be lifted", async () => {
   assert.equal((await setAfter([hold, { kind: "hold-lifted", version: 1 }])).isRevoked("orders-db", 1), false);
 });
 
+test("a snapshot does not bring back a revoked version", async () => {
+  const row = (version: number) => ({ credential: "orders-db", version, state: "active" });
+  const script = new Script(
+    Response.json({ revision: 1, versions: [row(2)] }),
+    Response.json({ code: "history_gone" }, { status: 410, headers: { "content-type": "application/problem+json" } }),
+    Response.json({ revision: 9, versions: [row(1), row(3)] }),
+    Response.json({ events: [], upTo: 9, at: "2026-01-01T00:00:00.000Z" }),
+  );
+  const set = new Client({ addr: "https://node-1", token: "canary", fetch: script.fetch }).revocationSet();
+  await set.ready();
+  set.close();
+  assert.deepEqual([set.isRevoked("orders-db", 1), set.isRevoked("orders-db", 3)], [true, false]);
+});
+
 test("an unlisted version and one with an unknown event kind count as revoked", async () => {
   const set = await setAfter([{ kind: "credential-quarantined" as Event["kind"], version: 1 }]);
   assert.deepEqual([set.isRevoked("orders-db", 7), set.isRevoked("orders-db", 1)], [true, true]);

@@ -101,8 +101,8 @@ impl RevocationSet {
         let (had_snapshot, before) = (self.has_snapshot, std::mem::take(&mut self.versions));
         self.has_snapshot = true;
         for listed in &snapshot.versions {
-            // Revocations are permanent, but a restored cluster may have lost one. An earlier snapshot shows a revocation
-            // by omitting the version although it lists a newer one.
+            // Revocations are permanent, but a restored cluster may have lost one. An earlier snapshot shows
+            // a revocation by omitting the version although it lists a newer one.
             let mut known =
                 before.get(&listed.credential).into_iter().flat_map(|it| it.range(listed.version..));
             let was_revoked = known.next().is_some_and(|(version, standing)| {

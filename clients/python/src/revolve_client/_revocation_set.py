@@ -56,13 +56,22 @@ class RevocationTable:
         if isinstance(update, Snapshot):
             versions: dict[str, dict[int, Standing]] = {}
             for row in update.versions:
-                versions.setdefault(row.credential, {})[row.version] = _parse_standing(row.state)
+                # Revocations are permanent, but a restored cluster may have lost one.
+                state = "revoked" if self._was_revoked(row.credential, row.version) else row.state
+                versions.setdefault(row.credential, {})[row.version] = _parse_standing(state)
             self._versions, self._has_snapshot = versions, True
         elif update.kind == "grant-ended":
             self._ended_grants |= {update.grant or ""}
         elif update.credential is not None and update.version is not None:
             versions_before = self._versions.get(update.credential, {})
             self._versions[update.credential] = _apply_event(versions_before, update, update.version)
+
+    def _was_revoked(self, credential: str, version: int) -> bool:
+        known = self._versions.get(credential, {})
+        if version in known:
+            return known[version] == "revoked"
+        # A snapshot shows a revocation by omitting the version although it lists a newer one.
+        return self._has_snapshot and any(number > version for number in known)
 
 
 @dataclass(frozen=True)
