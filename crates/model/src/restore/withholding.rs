@@ -18,12 +18,6 @@ pub enum SecretReader {
 }
 
 impl State {
-    /// Whether a restore may have lost revocations, which the operator can repeat before confirming it.
-    #[must_use]
-    pub fn may_lack_revocations(&self) -> bool {
-        self.is_observing() && self.may_lack_replacements()
-    }
-
     /// Why applications and stores do not get the credential, or `None` if they do.
     #[must_use]
     pub fn reason_to_withhold(&self, credential: &Credential) -> Option<String> {

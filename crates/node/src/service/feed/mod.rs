@@ -123,8 +123,7 @@ impl FeedHandler {
         request: Request<PollOptions>,
     ) -> Result<(v1::Snapshot, String), Status> {
         let (call, view) = self.authorize_reader(&request, |options| &options.watch).await?;
-        let is_pool = instance::followed_credentials(&request).is_some();
-        poll::get_snapshot(&call, &view, is_pool).await.map_err(|error| call.error_status(&error))
+        poll::get_snapshot(&call, &view).await.map_err(|error| call.error_status(&error))
     }
 
     async fn authorize_reader<M>(

@@ -103,19 +103,8 @@ pub(super) async fn get_checkpoint(
 }
 
 /// Returns a snapshot and the subscription's digest, for a reader that has lost its position.
-///
-/// A revocation set would forget the revocations that a restore has lost, so it gets no snapshot until that restore is
-/// confirmed. A connection pool decides nothing about other parties' values, and needs the snapshot to read its login.
-pub async fn get_snapshot(
-    call: &ApiCall,
-    view: &FeedView,
-    is_pool: bool,
-) -> Result<(v1::Snapshot, String), CallError> {
+pub async fn get_snapshot(call: &ApiCall, view: &FeedView) -> Result<(v1::Snapshot, String), CallError> {
     let state = call.current_state().await?;
-    if matches!(view, FeedView::Own(_)) && !is_pool && state.may_lack_revocations() {
-        let reason = "a restore may have lost revocations, so there is no snapshot until it is confirmed";
-        return Err(CallError::Withheld(reason.to_owned()));
-    }
     let subscription = view.visible_events(&state)?.subscription();
     let snapshot = snapshot::build_snapshot(&state, &subscription);
     if let Some(consumer) = view.delivery_consumer() {

@@ -191,20 +191,3 @@ fn check_removed<V: Row<Key: std::fmt::Display>>(truth: &Table<V>, backup: &Tabl
         assert!(!state.contains(name), "`{name}` was removed");
     }
 }
-
-#[test]
-fn revocations_may_be_lacking_only_until_a_lossy_restore_is_confirmed() {
-    for (is_from_archive, accepts_loss) in [(false, false), (true, false), (false, true)] {
-        let mut machine = crate::apply::tests::Machine::alternating();
-        machine.ok(crate::command::RaiseLevel { to: crate::level::Level::NEWEST });
-        let accepted_loss = accepts_loss.then(|| "no ledger".to_owned());
-        let params = RestoreParams { is_from_archive, accepted_loss, ..restore_params(machine.now) };
-        machine.state.drain_ledger();
-        let entries = std::iter::empty::<Result<LedgerEntry, crate::ledger::LedgerChainError>>();
-        machine.state.restore(entries, &params).unwrap();
-        assert_eq!(machine.state.may_lack_revocations(), is_from_archive || accepts_loss);
-        let command = ConfirmRestore { reason: "checked".into() }.into();
-        machine.state.apply(&StampedCommand { at: machine.now, actor: "operator".into(), command }).unwrap();
-        assert!(!machine.state.may_lack_revocations());
-    }
-}
