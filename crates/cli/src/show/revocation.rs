@@ -72,6 +72,9 @@ impl TextView for RevocationStatus {
         } else {
             text.push_str(&output.render_table(&self.receipts));
         }
+        if self.receipts.iter().any(|receipt| receipt.enforced) {
+            text.push_str("replicas that send no instance name count as one, so the first answers for all\n");
+        }
         for evidence in &self.evidence {
             let unproven_places = evidence.open_places();
             let probe_result = match evidence.refused.0 {
