@@ -190,6 +190,24 @@ async fn only_an_unlimited_operator_or_one_limited_to_scim_changes_users() {
 }
 
 #[tokio::test]
+async fn only_the_directorys_token_or_an_admin_reactivates_a_user() {
+    let api = api_at_level(Level::SIXTH);
+    api.node.issue_token_for_environments("directory", Role::Operator, None, None, &["scim"]);
+    let (users, path) = (format!("{BASE_PATH}/Users"), format!("{BASE_PATH}/{ADA_PATH}"));
+    let active = |is_active: bool| Some(json!({ "userName": "ada@corp", "active": is_active }));
+    assert_eq!(api.request_json("operator", "POST", &users, active(true)).await.0, StatusCode::CREATED);
+    for (token, is_allowed) in [("directory", true), ("admin", true), ("operator", false)] {
+        assert_eq!(api.request_json("directory", "PUT", &path, active(false)).await.0, StatusCode::OK);
+        let (status, body) = api.request_json(token, "PUT", &path, active(true)).await;
+        assert_eq!(status, if is_allowed { StatusCode::OK } else { StatusCode::FORBIDDEN }, "{body}");
+        assert_eq!(has_left(&api, "ada@corp"), !is_allowed, "{token}");
+    }
+    assert_eq!(api.request_json("operator", "DELETE", &path, None).await.0, StatusCode::NO_CONTENT);
+    assert_eq!(api.request_json("operator", "POST", &users, active(true)).await.0, StatusCode::FORBIDDEN);
+    assert!(has_left(&api, "ada@corp"));
+}
+
+#[tokio::test]
 async fn invalid_changes_are_refused_with_their_scim_type() {
     let api = api_at_level(Level::FOURTH);
     let operation = |operation: Value| json!({ "Operations": [operation] });

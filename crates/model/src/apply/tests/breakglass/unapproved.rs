@@ -2,7 +2,9 @@
 
 use super::*;
 use crate::{
-    apply::tests::conditions::notification, command::Command, resource::target::WithoutApproverPolicy,
+    apply::tests::{conditions::notification, directory::rename},
+    command::Command,
+    resource::target::WithoutApproverPolicy,
 };
 
 fn with_policy(roles: &[&str], max_ttl: Span) -> PutTarget {
@@ -91,6 +93,20 @@ fn unreviewed_grants_block_the_same_person_only() {
     machine.refused(Code::ReviewMissing, alone());
     machine.ok_by("bob", ReviewGrant { id: ID, note: "never used".into() });
     machine.ok(alone());
+}
+
+#[test]
+fn an_overdue_review_blocks_a_renamed_person_from_level_6_on() {
+    let mut machine = allowed();
+    machine.ok(alone());
+    machine.ok_by("bob", revoke(RevocationSubject::Grant(ID), ReasonCode::KeyCompromise));
+    perform(&mut machine, &TEARDOWN);
+    machine.wait(caps::GRANT_REVIEW_DEADLINE);
+    machine.ok(rename("1", "alice", "alicia"));
+    machine.ok_by("alicia", request());
+    machine.ok(RaiseLevel { to: Level::SIXTH });
+    machine.refused_by("alicia", Code::ReviewMissing, request());
+    machine.ok_by("carol", request());
 }
 
 #[test]

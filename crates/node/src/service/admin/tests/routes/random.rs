@@ -15,6 +15,8 @@ const STORES: [&str; 2] = ["vault", "own-vault"];
 const CREDENTIALS: [&str; 4] = ["billing", "reports", "sessions", "tokens"];
 const CONSUMERS: [&str; 3] = ["app", "tool", "spare"];
 const OTHER_CALLERS: [&str; 7] = ["second", "limited", "approver", "auditor", "tool", "scanner", "backup"];
+/// A person who has left. Only their next sign-in would show which role they get.
+const LEAVER: &str = "ada@example.com";
 
 /// Selects refused declarations that are sent again by an admin, which is as if they had not been checked.
 type Unchecked = fn(&model::State, &v1::Credential) -> bool;
@@ -90,6 +92,10 @@ impl Run {
             ..estate.store("vault", "vault", "").into()
         };
         estate.apply("admin", vec![offered]).await.unwrap();
+        let departure =
+            v1::RecordDepartureRequest { owner: LEAVER.into(), returned: false, reason: "left".into() };
+        let recorder = if seed % 2 == 1 { "admin" } else { "operator" };
+        estate.node.admin().record_departure(estate.node.request(recorder, departure)).await.unwrap();
         let mut run = Self {
             estate,
             random: StdRng::seed_from_u64(seed),
@@ -166,8 +172,17 @@ impl Run {
                 let request =
                     self.estate.node.request(caller, v1::TestNotificationRequest { name: "pager".into() });
                 self.record(format!("{caller} tests pager"), admin.test_notification(request).await);
+                self.readmit(caller).await;
             }
         }
+    }
+
+    async fn readmit(&mut self, caller: &str) {
+        let request =
+            v1::RecordDepartureRequest { owner: LEAVER.into(), returned: true, reason: "test".into() };
+        let result =
+            self.estate.node.admin().record_departure(self.estate.node.request(caller, request)).await;
+        self.record(format!("{caller} readmits {LEAVER}"), result);
     }
 
     async fn rotate(&mut self, caller: &str, name: &str) {
@@ -340,7 +355,7 @@ impl Run {
         let privileges = state.templates().len() + state.policies().len() + state.sign_ins().len();
         let has_gate =
             state.consumers().values().any(|row| row.settings.gate || row.settings.identity.is_some());
-        (privileges + state.audit_streams().count() > 0 || has_gate)
+        (privileges + state.audit_streams().count() > 0 || has_gate || !state.has_left(LEAVER))
             .then(|| "a caller has granted access".to_owned())
     }
 }
