@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use harness::{Cluster, eventually, stage::WITHIN, surroundings};
 use revolve_client::v1;
-use secrecy::ExposeSecret as _;
 use tokio::process::Command;
 
 const CHECK_SCRIPT: &str = include_str!("scim/check.py");
@@ -13,10 +12,16 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(300);
 #[tokio::test]
 async fn scim2_tester_passes_every_check() {
     let cluster = start_at_level_4().await;
-    let token = cluster.token("directory", "directory", "operator").await;
+    let request = v1::IssueTokenRequest {
+        name: "directory".into(),
+        role: "operator".into(),
+        environments: vec!["scim".into()],
+        ..Default::default()
+    };
+    let token = cluster.admin().issue_token(request).await.unwrap().token;
     let url = format!("http://{}/v1/scim", cluster.client_address(cluster.leader().await));
     let mut command = Command::new(surroundings::scim_python());
-    command.args(["-c", CHECK_SCRIPT, &url]).env("SCIM_TOKEN", token.expose_secret()).kill_on_drop(true);
+    command.args(["-c", CHECK_SCRIPT, &url]).env("SCIM_TOKEN", &token).kill_on_drop(true);
     let output = tokio::time::timeout(CHECK_TIMEOUT, command.output())
         .await
         .expect("the checker finishes in time")

@@ -67,6 +67,11 @@ impl Token {
     pub const fn is_unlimited(&self) -> bool {
         self.environments.is_empty() && self.owners.is_empty() && self.scoped_roles.is_empty()
     }
+
+    /// Whether an admin has limited the token to the environment of a directory.
+    pub(crate) fn is_for_directory(&self) -> bool {
+        !self.environments.is_empty() && matches_filter(&self.environments, DIRECTORY_ENVIRONMENT)
+    }
 }
 
 /// Ignores case. An empty list matches everything.

@@ -6,6 +6,7 @@ use crate::{
     State,
     apply::{join_with_spaces, refuse},
     caps,
+    level::Level,
     name::GrantId,
     process::grant::{Grant, GrantStage},
     refusal::{Code, Refusal},
@@ -47,8 +48,12 @@ impl State {
         let is_overdue = |grant: &&Grant| {
             grant.envelope.is_none() && grant.review_due_at().is_some_and(|at| at <= self.now())
         };
-        let mut overdue = self.grants().values().filter(is_overdue);
-        overdue.find(|grant| self.is_same_person(&grant.requester, actor)).map_or(Ok(()), |grant| {
+        // From feature level 6 on, the block also follows a directory's renames.
+        let is_own = |grant: &&Grant| {
+            self.is_same_person(&grant.requester, actor)
+                || (self.level() >= Level::SIXTH && self.may_be_same_person(&grant.requester, actor))
+        };
+        self.grants().values().filter(is_overdue).find(is_own).map_or(Ok(()), |grant| {
             let message = format!("{} was yours and has ended, and nobody has reviewed it", grant.id);
             refuse(Code::ReviewMissing, message)
         })

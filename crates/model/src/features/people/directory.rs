@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::departure::{DIRECTORY_REASON, Departure, DepartureSource};
 use crate::{
     Actor, State,
-    access::scope::ChangeScope,
+    access::{scope::ChangeScope, token::Role},
     apply::{Apply, check, refuse},
     caps,
     level::Level,
@@ -150,6 +150,7 @@ impl Apply for ChangeDirectoryUser {
     }
 
     fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let may_reactivate = state.may_reactivate_users(actor);
         let actor = actor.principal.as_str();
         let before = self.user_before(state)?;
         let user = self.user_after(before.clone(), state)?;
@@ -166,6 +167,14 @@ impl Apply for ChangeDirectoryUser {
         if let Some(departure) = self.departure(state, &user, inherited, actor) {
             state.record_departure(&leaver, &departure)?;
         } else if self.changes.active == ActiveChange::Activate || (is_renamed && user.active == Some(true)) {
+            let mut departures = leaver.names.iter().filter_map(|name| state.departure_of(name));
+            if !may_reactivate && departures.any(|departure| may_lift(&user, departure)) {
+                let message = format!(
+                    "`{}` has left: reactivating them needs an admin, or a token with `--environment scim`",
+                    user.name
+                );
+                return refuse(Code::PermissionDenied, message);
+            }
             state.record_return(&leaver, |departure| may_lift(&user, departure));
         }
         if state.has_left(&user.name) != had_left {
@@ -331,6 +340,15 @@ impl State {
             is_same_name(&user.name, name)
                 || user.earlier_name(name).is_some_and(|earlier| !self.has_successor(user, earlier))
         })
+    }
+
+    /// A person who returns may sign in with any role, so from feature level 6 on an ordinary operator cannot
+    /// report a return in the directory's place.
+    fn may_reactivate_users(&self, actor: &Actor) -> bool {
+        let Some(name) = &actor.token else { return true };
+        let token = name.parse().ok().and_then(|name| self.tokens().get(&name));
+        self.level() < Level::SIXTH
+            || token.is_some_and(|token| token.role == Role::Admin || token.is_for_directory())
     }
 
     fn check_name_is_free(&self, name: &str) -> Result<(), Refusal> {

@@ -5,6 +5,7 @@ use document::FieldError;
 use model::{
     command::{LockIdentity, RecordDeparture, ReviewIdentity, SetRisk, UnlockIdentity},
     outcome::CommandEffect,
+    refusal::Code,
     resource::activity::{ReviewAnswers, RiskLevel},
     time::Time,
 };
@@ -64,6 +65,11 @@ pub(super) async fn record_departure(
 ) -> Result<v1::RecordDepartureResponse, CallError> {
     call.record_object("owner", &request.owner);
     let v1::RecordDepartureRequest { owner, returned, reason } = request;
+    // The identity provider decides the person's role at their next sign-in, so any return can restore an admin.
+    if returned && !call.is_admin() {
+        let message = "a person who returns may sign in with any role: an admin has to record the return";
+        return Err(CallError::refused(Code::PermissionDenied, message));
+    }
     let before = call.current_state().await?;
     call.propose(RecordDeparture { owner: owner.clone(), has_left: !returned, reason }).await?;
     if returned {
