@@ -152,7 +152,9 @@ async fn the_dashboard_revokes_a_pasted_value_after_a_confirmation() {
     assert_eq!(submit(CHECK, &auditor, &form(value)).await.status, 403);
     submit(CHECK, &operator, &form("")).await.assert_shows(400, "Paste a value");
     assert_eq!(submit(CHECK, &operator, form(value).trim_end_matches("--b--\r\n")).await.status, 400);
-    submit(CHECK, &operator, &form("not-a-managed-value")).await.assert_shows(200, "No match");
+    let unmatched = submit(CHECK, &operator, &form("not-a-managed-value")).await;
+    unmatched.assert_shows(200, "No match");
+    unmatched.assert_shows(200, "does not cover Base32");
     submit(CHECK, &operator, &form("\x01\x02\x03 some text"))
         .await
         .assert_shows(200, "The check is incomplete");

@@ -3,8 +3,8 @@
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, sync::Arc, time::Duration};
 
 use model::{
-    evidence::EndedLogin,
-    process::attempt::{FailureClass, Liveness, Step, StepOutcome},
+    evidence::{EndedLogin, VersionEvidence},
+    process::attempt::{FailureClass, Liveness, PlaceStatus, Step, StepOutcome},
     resource::{
         credential::Strategy,
         target::{SecretPolicy, Target},
@@ -64,6 +64,7 @@ impl Fixture {
 
     async fn perform(&self, step: Step, candidate: Option<&Login>, recorded: &[&str]) -> StepOutcome {
         let opened = |login: &Login| OpenedVersion { number: 2, login: login.clone() };
+        let is_ending = matches!(step, Step::Retire | Step::ProveRefused);
         let rotation = RotationContext {
             proof: self.proof.clone(),
             credential: "erp-key".parse().unwrap(),
@@ -72,7 +73,7 @@ impl Fixture {
             next_version: 2,
             candidate: candidate.map(opened),
             current: None,
-            retiring: if step == Step::Retire { Vec::from_iter(candidate.map(opened)) } else { Vec::new() },
+            retiring: if is_ending { Vec::from_iter(candidate.map(opened)) } else { Vec::new() },
             survivor: None,
             placements: Vec::new(),
             install: workers::task::InstallProgress::Installed,
@@ -202,5 +203,30 @@ async fn a_key_that_has_got_the_number_of_an_ended_one_is_named_and_kept() {
         let outcome = fixture.perform(Step::Retire, (!is_erased).then_some(&login), &["7"]).await;
         assert_eq!(fixture.keys() == ["7"], is_kept, "{outcome}");
         assert_eq!(format!("{outcome:?}").contains("cannot show"), is_kept, "{outcome:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_refusal_of_a_kept_key_is_not_proven_until_the_key_is_gone() {
+    let secrets = [("id", "7"), ("secret", "ours")].map(|(name, value)| (name.to_owned(), value.into()));
+    let login = Login::new("7", Material::new(secrets));
+    let mut fixture = Fixture::new();
+    let evidence = VersionEvidence { accepted: [(String::new(), Time(1))].into(), ..Default::default() };
+    fixture.proof.versions.insert(2, evidence);
+    fixture.proof.expects_replacement = true;
+    // The target refuses the value for now, and accepts it again in the second round.
+    for (secret, status, keys) in
+        [("locked", PlaceStatus::NotProven, vec!["7"]), ("ours", PlaceStatus::Refused, vec![])]
+    {
+        fs::write(fixture.program_file("keys").join("7"), secret).unwrap();
+        let retired = fixture.perform(Step::Retire, Some(&login), &["7"]).await;
+        assert_eq!(fixture.keys(), keys, "{retired}");
+        let proof = fixture.perform(Step::ProveRefused, Some(&login), &["7"]).await;
+        let StepOutcome::Observed { places, .. } = &proof else { panic!("{proof:?}") };
+        let results: Vec<_> = places
+            .iter()
+            .map(|it| (it.observation.found, it.observation.test.repeat_after.is_some()))
+            .collect();
+        assert_eq!(results, [(status, status == PlaceStatus::NotProven)], "{proof:?}");
     }
 }
