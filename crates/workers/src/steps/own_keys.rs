@@ -4,6 +4,7 @@
 //! - A recorded id is enough, unless it is a number. A restore of the service sets its counter back, so the next key
 //!   that anyone creates can get that number. The key must then have the mark, or the version's value must still work
 //!   or lead to it.
+//! - While such a key is kept, a refusal of the version's value is no proof, because it may be temporary.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -84,9 +85,7 @@ pub(super) async fn reason_to_keep(
     provider: &dyn Provider,
 ) -> Result<Option<String>, Fault> {
     let login = &version.login;
-    // A refusal proves nothing about a value that may not have started to work.
-    let is_testable = rules.usable_after == Span(0) && !rules.replaces_in_place && !rules.rotates_itself;
-    if !is_testable || !may_be_reused(&login.principal) {
+    if !may_be_kept(login, rules) {
         return Ok(None);
     }
     if !login.material.is_empty()
@@ -99,6 +98,34 @@ pub(super) async fn reason_to_keep(
         return Ok(None);
     }
     Ok(reason)
+}
+
+/// Returns why the refusal of an issued version is no proof, if [`reason_to_keep`] may have kept its key.
+pub(super) async fn reason_to_doubt_refusal(
+    rotation: &RotationContext,
+    version: &OpenedVersion,
+    rules: KeyRules,
+    provider: &dyn Provider,
+) -> Result<Option<String>, Fault> {
+    let id = &version.login.principal;
+    let mut others = rotation.survivor.iter().chain(&rotation.candidate);
+    let is_successors_id = others.any(|other| other.number > version.number && other.login.principal == *id);
+    if is_successors_id || !may_be_kept(&version.login, rules) {
+        return Ok(None);
+    }
+    let kept = describe_unmarked(rotation, id, version.number, rules, provider).await?;
+    Ok(kept.map(|_| {
+        format!(
+            "the target still lists key `{id}`, so the refusal may be temporary: delete that key unless it is \
+             someone else's"
+        )
+    }))
+}
+
+fn may_be_kept(login: &Login, rules: KeyRules) -> bool {
+    // A refusal proves nothing about a value that may not have started to work.
+    let is_testable = rules.usable_after == Span(0) && !rules.replaces_in_place && !rules.rotates_itself;
+    is_testable && may_be_reused(&login.principal)
 }
 
 /// Whether a search for the value finds its id. A key can be refused only for now, as while its account is locked.

@@ -15,11 +15,11 @@ use model::{
     process::attempt::{FailureClass, PlaceObservation, PlaceStatus, StepOutcome, VersionObservation},
     time::{Span, Time},
 };
-use provider_sdk::{Fault, KeyRules, Login, Probe, Provider};
+use provider_sdk::{Fault, KeyRules, Login, Probe, Provider, ValueOrigin};
 
 use super::{
-    StepTools, done, join_notes, open_sessions, places::to_observation, proxy, publish::is_replacement,
-    retry_delay, revived, steady,
+    StepTools, done, join_notes, open_sessions, own_keys, places::to_observation, proxy,
+    publish::is_replacement, retry_delay, revived, steady,
 };
 use crate::deadline;
 use crate::task::{OpenedVersion, RotationContext, StepTask};
@@ -95,6 +95,7 @@ pub(super) async fn prove_refused(
     for (version, probes) in tested {
         let name = &version.login.principal;
         let mut observations = judge.judge(version.number, name, probes);
+        Box::pin(doubt_kept_key(task, tools, provider, &judge, version, &mut observations)).await?;
         if let [first, ..] = &mut observations[..]
             && first.found == PlaceStatus::Refused
         {
@@ -154,6 +155,36 @@ pub(super) async fn prove_refused(
     }
     let note = summarize(notes, &places);
     Ok(if places.is_empty() { done(note) } else { StepOutcome::observed(note, places) })
+}
+
+/// Marks the refusals of a version as not proven while the target may still have its key.
+async fn doubt_kept_key(
+    task: &StepTask,
+    tools: &dyn StepTools,
+    provider: &dyn Provider,
+    judge: &RefusalJudge<'_>,
+    version: &OpenedVersion,
+    observations: &mut [PlaceObservation],
+) -> Result<(), Fault> {
+    let is_refusal = |status: PlaceStatus| matches!(status, PlaceStatus::Refused | PlaceStatus::RefusedSoFar);
+    if !observations.iter().any(|it| is_refusal(it.found))
+        || tools.capabilities(&task.target)?.origin != ValueOrigin::Issued
+    {
+        return Ok(());
+    }
+    let reason = match own_keys::reason_to_doubt_refusal(judge.rotation, version, judge.rules, provider).await
+    {
+        Ok(None) => return Ok(()),
+        Ok(Some(reason)) => reason,
+        Err(fault) if fault.class.is_transient() && task.failures < open_sessions::MAX_RETRIES => {
+            return Err(fault);
+        }
+        Err(fault) => format!("failed to check whether its key is gone: {fault}"),
+    };
+    for observation in observations.iter_mut().filter(|it| is_refusal(it.found)) {
+        *observation = judge.unproven(version.number, observation.clone(), &reason);
+    }
+    Ok(())
 }
 
 /// Joins the notes of a proof. Its exceptions come first, because the history and the audit log may shorten the text.
