@@ -7,8 +7,9 @@ use api::v1::{self, admin_service_server::AdminService as _};
 use axum::extract::Path;
 use document::{Span, Tone, kind::Kind};
 use maud::{Markup, html};
-use model::time::Time;
+use model::{name::TargetName, time::Time};
 use node::auth::permission::Action;
+use provider_sdk::target::find_target_kind;
 
 use crate::{
     components::{badge, link, list_table, object_link, render_message, render_time, resource_link},
@@ -56,6 +57,10 @@ pub(super) async fn detail_page(request: PageRequest, Path(id): Path<String>) ->
     let facts = [
         ("Secret", render_secret(&secret)),
         ("Status", render_status(&secret)),
+        (
+            "May remain",
+            html! { @if let Some(access) = find_remaining_access(&request, &leak) { (render_message(&capitalize(access))) } },
+        ),
         ("Owner", html! { (secret.owner) }),
         ("Used by", render_objects(&secret.dependents)),
         ("Found in", html! { (leak.location) }),
@@ -91,6 +96,17 @@ pub(super) async fn detail_page(request: PageRequest, Path(id): Path<String>) ->
 async fn fetch_leak(request: &PageRequest, id: String) -> Result<v1::Leak, tonic::Status> {
     let response = request.service.get_leak(request.service_request(v1::GetLeakRequest { id })).await?;
     Ok(response.into_inner().leak.unwrap_or_default())
+}
+
+/// Describes the access that a refused value may still give.
+fn find_remaining_access(request: &PageRequest, leak: &v1::Leak) -> Option<&'static str> {
+    if leak.refused_at_ms == 0 {
+        return None;
+    }
+    let name: TargetName = leak.secret.as_ref()?.target.parse().ok()?;
+    let state = request.local_state();
+    let kind = find_target_kind(&state.targets().get(&name)?.provider).ok()?;
+    kind.remaining_access()
 }
 
 fn render_escalations(leak: &v1::Leak, now: Time) -> Markup {

@@ -1,5 +1,8 @@
 //! Collects what the cluster's responses say about the values that a lookup could not cover.
 
+/// Says what even a complete check does not find. It accompanies each "no match".
+pub const NEVER_SEARCHED: &str = "The check does not cover Base32, octal dumps, lists of bytes, embedded pictures or replaced admin secrets.";
+
 /// With any of these, "no match" is not an all-clear.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LookupCoverage {

@@ -29,7 +29,7 @@ mod unescape;
 use std::ops::ControlFlow;
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
-pub use coverage::LookupCoverage;
+pub use coverage::{LookupCoverage, NEVER_SEARCHED};
 use decode::{DecodedPart, InputDecoder, WorkBudget};
 pub use report::Report;
 pub use scrub::{Locations, Scrubber};

@@ -13,10 +13,9 @@ use clap::{
     Subcommand,
     error::{ContextKind, ErrorKind},
 };
-use provider_sdk::target::find_target_kind;
 use revolve_client::Client;
 
-use super::readers::fetch_target;
+use super::revocation::remaining_access;
 use crate::{
     app::App,
     exit::{CommandError, CommandResult, ExitKind},
@@ -103,20 +102,9 @@ async fn note_surviving_sessions(output: &Output, client: &Client, leaks: &[Leak
         leaks.iter().filter(|leak| leak.0.refused_at_ms > 0).filter_map(|leak| leak.0.secret.as_ref());
     let targets: BTreeSet<String> = secrets.map(|secret| secret.target.clone()).collect();
     for name in targets {
-        if name.is_empty() {
-            continue;
+        if !name.is_empty() {
+            remaining_access::note_after_leak(output, client, &name).await;
         }
-        // The token may not be allowed to read the target.
-        let target = fetch_target(client, &name).await;
-        let ability = match target.as_ref().and_then(|target| find_target_kind(&target.provider).ok()) {
-            Some(kind) if kind.can_list_sessions() => continue,
-            Some(_) => "cannot",
-            None => "may be unable to",
-        };
-        output.print_note(&format!(
-            "note: Revolve {ability} verify the end of sessions at target `{name}`, so a session or token \
-             that was obtained with the leaked value can outlive it; end those at the target"
-        ));
     }
 }
 

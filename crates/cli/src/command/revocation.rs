@@ -2,6 +2,7 @@
 
 pub mod dependents;
 pub mod holds;
+pub mod remaining_access;
 pub mod schedules;
 
 use std::collections::BTreeSet;
@@ -375,6 +376,7 @@ pub async fn note_partial_publications(
 
 async fn print_status(app: &App, client: &Client, status: &RevocationStatus) -> CommandResult {
     app.output.print_view(status)?;
+    remaining_access::note_at_all_targets(&app.output, client, status).await;
     note_partial_publications(app, client, status).await?;
     Ok(if status.revocation.acked && status.is_carried_out() { ExitKind::Done } else { ExitKind::Attention })
 }

@@ -12,7 +12,7 @@ use super::{
     non_empty,
     revocation::{
         SubjectKindArg, allowed_reason_codes, dependents, holds, note_partial_publications, parse_subject,
-        schedules, wait_until_tested,
+        remaining_access, schedules, wait_until_tested,
     },
     rotate::follow_rotation,
 };
@@ -93,6 +93,11 @@ pub async fn run(app: &App, args: RevokeArgs) -> CommandResult {
         sentence = format!("{sentence} A gate now refuses its fixed password: {step}.");
     }
     app.output.print_text(&status, &format!("{sentence}\n"))?;
+    // The sentence about a certificate already says where it is still accepted.
+    let is_explained = status.is_refused() && status.tests().any(|test| test.is_of_certificate());
+    if !status.evidence.is_empty() && !is_explained {
+        remaining_access::note_at_target(&app.output, &client, &after.target).await;
+    }
     if is_left_without_version(&status, &after) {
         schedules::note_schedules(app, &client, |other| other.name == credential).await;
     }

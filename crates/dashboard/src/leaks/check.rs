@@ -9,7 +9,7 @@ use axum::{
     response::{IntoResponse as _, Redirect},
 };
 use http_api::leaks::{CheckedReport, LeakLookup, MatchedValue, REPORT_BODIES};
-use leak::Report;
+use leak::{NEVER_SEARCHED, Report};
 use maud::{Markup, html};
 use model::name::TokenName;
 use multer::Multipart;
@@ -55,6 +55,7 @@ pub(crate) async fn submit_check(request: PageRequest, head: Parts, body: Body) 
             } @else {
                 div.callout.warning role="status" { p { b { "The check is incomplete." } " Nothing matched in the part that could be checked." } }
             }
+            p.hint { (NEVER_SEARCHED) }
             (render_warnings(&checked)) (render_form())
         };
         return respond(&request, TITLE, None, &body);

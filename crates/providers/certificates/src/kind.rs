@@ -81,6 +81,10 @@ impl TargetKind for CertificateKind {
         )
     }
 
+    fn remaining_access(&self) -> Option<&'static str> {
+        Some("clients that check neither CRL nor OCSP accept the certificate until it expires")
+    }
+
     fn documentation(&self) -> KindDocs {
         self.docs
     }

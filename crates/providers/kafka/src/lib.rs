@@ -57,6 +57,10 @@ impl TargetKind for Kafka {
         RightsComparison::OfUsers("the ACLs")
     }
 
+    fn remaining_access(&self) -> Option<&'static str> {
+        Some("the user's delegation tokens keep working; expire them at the brokers")
+    }
+
     fn documentation(&self) -> KindDocs {
         KindDocs {
             account: "an existing SCRAM user",

@@ -40,6 +40,10 @@ impl TargetKind for Ldap {
         RightsComparison::OfUsers("the groups")
     }
 
+    fn remaining_access(&self) -> Option<&'static str> {
+        Some("any Kerberos ticket that was obtained with the password works until it expires")
+    }
+
     fn documentation(&self) -> KindDocs {
         docs::DOCS
     }

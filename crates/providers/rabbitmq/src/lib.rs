@@ -42,6 +42,12 @@ impl TargetKind for RabbitMq {
         RightsComparison::OfUsers("tags, permissions, topic permissions and limits")
     }
 
+    fn remaining_access(&self) -> Option<&'static str> {
+        Some(
+            "a broker with `rabbit_auth_backend_cache` may accept the password until its `cache_ttl` has passed",
+        )
+    }
+
     fn documentation(&self) -> KindDocs {
         docs::DOCS
     }

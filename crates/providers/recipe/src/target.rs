@@ -31,6 +31,10 @@ impl TargetKind for RecipeKind {
         self.description
     }
 
+    fn remaining_access(&self) -> Option<&'static str> {
+        Some(provider_sdk::target::UNKNOWN_REMAINING_ACCESS)
+    }
+
     fn documentation(&self) -> KindDocs {
         self.docs
     }

@@ -69,6 +69,10 @@ impl TargetKind for SigningKey {
         RightsComparison::Equal
     }
 
+    fn remaining_access(&self) -> Option<&'static str> {
+        Some("a verifier that has cached the JWKS may accept the key until `jwksMaxAge` has passed")
+    }
+
     fn documentation(&self) -> KindDocs {
         KindDocs {
             account: "only a label; it defaults to the credential's name",

@@ -44,6 +44,10 @@ impl TargetKind for Ssh {
         )
     }
 
+    fn remaining_access(&self) -> Option<&'static str> {
+        Some("the key or password still works for any other account that has it; remove it there")
+    }
+
     fn documentation(&self) -> KindDocs {
         KindDocs {
             account: "the name of an account that exists on every host",

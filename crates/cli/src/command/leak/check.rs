@@ -8,7 +8,7 @@ use std::{
 };
 
 use api::v1::{CheckLeaksRequest, CheckLeaksResponse, LeakedSecret};
-use leak::{KnownValues, LookupCoverage, Report, ValueShape};
+use leak::{KnownValues, LookupCoverage, NEVER_SEARCHED, Report, ValueShape};
 use model::caps::LEAK_CHECK_BATCH;
 use revolve_client::Client;
 use serde::Serialize;
@@ -214,6 +214,9 @@ impl LeakLookup {
             }
             (found, working) => format!("Found {found} secrets, of which {working} may still work."),
         });
+        if self.matches.is_empty() {
+            output.print_note(NEVER_SEARCHED);
+        }
         if self.matches.iter().any(|found| !found.may_work() && !found.secret.target.is_empty()) {
             output.print_note(
                 "A restore of the target can bring back an ended value. After one, test it yourself.",

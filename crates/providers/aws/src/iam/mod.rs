@@ -91,6 +91,10 @@ impl TargetKind for AwsIam {
         RightsComparison::OfAccount
     }
 
+    fn remaining_access(&self) -> Option<&'static str> {
+        Some("temporary credentials from the key work until they expire; deny them by `aws:TokenIssueTime`")
+    }
+
     fn documentation(&self) -> KindDocs {
         crate::docs::IAM
     }

@@ -100,6 +100,32 @@ mod tests {
     }
 
     #[test]
+    fn each_kind_names_the_access_that_outlives_a_revocation() {
+        let expected = BTreeMap::from([
+            ("acme", "OCSP"),
+            ("aws-iam", "temporary credentials"),
+            ("kafka", "delegation tokens"),
+            ("ldap", "Kerberos"),
+            ("rabbitmq", "rabbit_auth_backend_cache"),
+            ("signing-key", "jwksMaxAge"),
+            ("ssh", "other account"),
+            ("vault-pki", "OCSP"),
+        ]);
+        let without_note =
+            ["demo", "exec", "http", "manual", "mongodb", "mysql", "postgres", "redis", "trust-bundle"];
+        for kind in target::target_kinds() {
+            let (name, access) = (kind.description().name, kind.remaining_access());
+            if without_note.contains(&name) {
+                assert_eq!(access, None, "{name}");
+            } else {
+                // All other kinds are recipes.
+                let phrase = expected.get(name).copied().unwrap_or(target::UNKNOWN_REMAINING_ACCESS);
+                assert!(access.is_some_and(|text| text.contains(phrase)), "{name}: {access:?}");
+            }
+        }
+    }
+
+    #[test]
     fn only_the_listed_parameters_are_marked_as_unable_to_redirect_secrets() {
         let kinds = target::target_kinds().into_iter().map(|kind| kind.description());
         let kinds = kinds.chain(store::store_kinds().into_iter().map(|kind| kind.description()));

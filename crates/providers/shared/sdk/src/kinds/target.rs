@@ -23,6 +23,10 @@ use crate::{
     secret::PASSWORD,
 };
 
+/// What may remain of a revoked value at a target about which nothing more is known.
+pub const UNKNOWN_REMAINING_ACCESS: &str =
+    "a session or token that was obtained with the value can outlive it; end those at the target";
+
 /// A shorter password can be guessed.
 const MIN_PASSWORD_CHARS: usize = 8;
 
@@ -264,6 +268,12 @@ pub trait TargetKind: Send + Sync {
     /// Whether this note of the provider's `hidden_sessions` means that connections outlive a revoked login.
     fn keeps_connections_open(&self, _note: &str) -> bool {
         false
+    }
+
+    /// Describes the access that a value may still give after its revocation, although the test login is refused.
+    /// Revolve can neither end nor see that access.
+    fn remaining_access(&self) -> Option<&'static str> {
+        None
     }
 
     /// Whether failed logins may lock the administrative user. The default takes a kind that lists sessions for a database,
