@@ -80,6 +80,23 @@ func TestUnnamedFollowersGetNamesOfTheirOwnAndKeepThemWithTheirPlace(t *testing.
 	expect(t, len(names), 2)
 }
 
+func TestAFollowerThatResumesRepeatsItsAcknowledgements(t *testing.T) {
+	ctx, stop := context.WithTimeout(t.Context(), 30*time.Second)
+	defer stop()
+	receipts := make(chan acknowledgeRequest, 1)
+	client := serve(t, func(w http.ResponseWriter, r *http.Request) {
+		var receipt acknowledgeRequest
+		if json.NewDecoder(r.Body).Decode(&receipt) == nil {
+			receipts <- receipt
+			stop()
+		}
+		w.Write([]byte(`{"revision": 9, "upTo": 8}`))
+	})
+	options := FollowOptions{PlaceFile: writeFile(t, []byte(`{"revision": 8}`))}
+	expect(t, client.Follow(ctx, options, nil), context.Canceled)
+	expect(t, (<-receipts).Ranges[0], revisionRange{First: 1, Last: 8})
+}
+
 func TestARotationIsNotAcknowledgedUntilItsLoginIsRead(t *testing.T) {
 	node, watcher := watchScriptedNode(t)
 	node.refusesReads.Store(true)

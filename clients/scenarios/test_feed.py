@@ -2,6 +2,7 @@
 
 from application import Driver
 from proxy import Response, problem
+from servers import eventually
 
 
 def test_an_event_is_acknowledged_only_after_the_handler_succeeds(app, driver):
@@ -27,6 +28,18 @@ def test_the_feed_resumes_at_another_node_and_after_a_crash(app, driver):
     successor = Driver(app, driver.executable)
     successor.follow()
     successor.accept(unfinished)
+
+
+def test_a_follower_that_resumes_repeats_its_acknowledgements(app, driver):
+    updates = app.create_two_events()
+    driver.follow()
+    driver.accept(updates)
+    driver.process.kill()
+    sent = len(app.proxy.receipts(1))
+    successor = Driver(app, driver.executable)
+    successor.follow()
+    eventually(lambda: len(app.proxy.receipts(1)) > sent)
+    successor.accept(app.create_two_events())
 
 
 def test_a_lost_acknowledgement_is_sent_again(app, driver):

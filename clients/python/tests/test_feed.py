@@ -145,6 +145,24 @@ def test_the_position_is_saved_after_each_handled_event(tmp_path: Any) -> None:
     assert json.loads((tmp_path / "place.json").read_text()) == {"revision": 8}
 
 
+@pytest.mark.parametrize("pause", [0, 300])
+def test_receipts_are_repeated_after_a_restart_and_after_a_long_pause(
+    tmp_path: Any, monkeypatch: pytest.MonkeyPatch, pause: int
+) -> None:
+    (tmp_path / "place.json").write_text('{"revision": 8}')
+    feed = Feed(Servers(NODES), {"place": FilePlace(tmp_path / "place.json")})
+    snapshot = json_response(200, {"revision": 9, "versions": []})
+    script = Script(*[page(up_to=8), snapshot, json_response(200, {})] * 2)
+    script.run(feed.open())
+    for now in (1_000, 1_000 + pause):
+        monkeypatch.setattr("time.time", lambda now=now: now)
+        script.run(feed.poll())
+        script.run(feed.acknowledge())
+    instance = script.requests[0].headers["revolve-instance"]
+    receipt = {"stage": "enforced", "ranges": [{"first": 1, "last": 8}], "instance": instance}
+    assert [request.body for request in script.requests if request.method == "POST"] == [receipt] * (2 if pause else 1)
+
+
 def test_a_corrupt_position_is_an_error_instead_of_a_reset(tmp_path: Any) -> None:
     (tmp_path / "place.json").write_text("")
     feed = Feed(Servers(NODES), {"place": FilePlace(tmp_path / "place.json")})

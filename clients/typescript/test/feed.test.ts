@@ -109,6 +109,16 @@ test("the position is saved after the last handled event", async () => {
   await assert.rejects(follow(new Script(), { place }), { code: "invalid_place" });
 });
 
+test("a follower that resumes repeats its acknowledgements", async () => {
+  const file = join(createTempDir(), "place.json");
+  await writeFile(file, '{"revision": 8}');
+  const snapshot = Response.json({ revision: 9, versions: [] });
+  const script = new Script(page([], 8), snapshot, acknowledged(), page([[8, 9]], 9, { second: 1 }));
+  const client = new Client({ addr: NODES, token: "canary", fetch: script.fetch });
+  await client.follow({ place: new FilePlace(file), instance: "pod-1" }).next();
+  assert.deepEqual(script.requests[2]?.body, { stage: "enforced", ranges: [{ first: 1, last: 8 }], instance: "pod-1" });
+});
+
 test("only a long-running instance polls under its name, and it can leave", async () => {
   const script = new Script(page([[0, 3]], 3), Response.json({}, { status: 404 }), Response.json({}, { status: 403 }));
   const client = new Client({ addr: NODES, token: "canary", fetch: script.fetch });

@@ -184,6 +184,22 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn an_idle_http_gate_says_that_it_has_not_tested_the_new_key() {
+        let (fixture, mut pending) = (TestGate::ready(listener()).await, PendingAcks::default());
+        let (gate, session) = (&fixture.gate, fixture.admit().await.unwrap());
+        session.login().await.unwrap().unwrap().record_response(200);
+        pending.apply_event(gate, &event(1, CredentialRotated, 2));
+        fixture.complete_fetch(2).await;
+        let enforced = async {
+            while pending.next_enforced_range(gate).is_none() {
+                sleep(MIN_VERIFY_DELAY).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), enforced).await.unwrap();
+        assert_eq!(pending.basis_of(&(1..=1)), "process-alive");
+    }
+
+    #[tokio::test]
     async fn what_keeps_a_connection_on_the_old_login_is_reported_but_is_no_failure() {
         let (fixture, mut pending) = (TestGate::ready(listener()).await, PendingAcks::default());
         let (gate, session) = (&fixture.gate, fixture.admit().await.unwrap());

@@ -307,6 +307,7 @@ impl RestoreEnv {
         assert_eq!(refused, "observing", "no rotation may start");
         let screen = self.cluster.cli(["status"]);
         assert!(String::from_utf8_lossy(&screen.stdout).contains("Rotations are paused until you confirm"));
+        assert!(String::from_utf8_lossy(&screen.stdout).contains("Repeat any revocation or hold"));
 
         let unconfirmed = self.cluster.cli(["cluster", "snapshot", "confirm", "--reason", "looked at"]);
         assert_eq!(unconfirmed.status.code(), Some(64), "without a terminal, --yes is required");
