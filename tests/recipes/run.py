@@ -106,8 +106,13 @@ class Trial:
 def check_conformance(trial: Trial) -> None:
     """Run the conformance suite, which includes interrupted requests and lost responses."""
     arguments = [f"--account={account}" for account in trial.service.accounts]
-    if trial.service.first_value:
-        arguments += ["--value-file", trial.write_file("first-value", trial.service.first_value)]
+    first_value, keys = trial.service.first_value, trial.recipe.get("keys", {})
+    if not first_value and (trial.is_generated or keys.get("keepsLast") or keys.get("replacesInPlace")):
+        key = trial.service.create_existing_key()
+        assert key, "the test replaces the account's only value, so the mock needs `create_existing_key`"
+        first_value = key.secret
+    if first_value:
+        arguments += ["--value-file", trial.write_file("first-value", first_value)]
     print(trial.run_revolve("target", "test", "--yes", "--file", trial.declare_target(), *arguments))
 
 

@@ -43,9 +43,17 @@ impl RecipeTarget {
 
     /// For a recipe whose account is only the name of its keys. Returns the report.
     pub fn assert_conforms_with_any_account(&self, accounts: &[&str]) -> String {
-        let (has_passed, output) = self.run_conformance_suite(accounts);
+        let (has_passed, output) = self.run_conformance_suite(accounts, None);
         assert!(has_passed && output.contains("both logged in"), "{output}");
         output
+    }
+
+    /// For a recipe that replaces an account's only password. `password` is that of the first account.
+    pub fn assert_conforms_only_with_password(&self, accounts: &[&str], password: &str) {
+        self.assert_test_fails_with_accounts(accounts, "`--value-file`");
+        let (has_passed, output) = self.run_conformance_suite(accounts, Some(password));
+        assert!(has_passed && output.contains("both logged in"), "{output}");
+        assert!(!output.contains("accepts any account"), "{output}");
     }
 
     /// Fails each call to the server in turn.
@@ -63,12 +71,12 @@ impl RecipeTarget {
     }
 
     pub fn assert_test_fails_with_accounts(&self, accounts: &[&str], message: &str) {
-        let (has_passed, output) = self.run_conformance_suite(accounts);
+        let (has_passed, output) = self.run_conformance_suite(accounts, None);
         let unwrapped = Vec::from_iter(output.split_whitespace()).join(" ");
         assert!(!has_passed && unwrapped.contains(message), "expected {message:?} in:\n{output}");
     }
 
-    fn run_conformance_suite(&self, accounts: &[&str]) -> (bool, String) {
+    fn run_conformance_suite(&self, accounts: &[&str], first_value: Option<&str>) -> (bool, String) {
         let access = json!({ self.access.0: { "env": "ACCESS" } });
         let spec = json!({ "provider": self.recipe, "params": self.params, "access": access });
         let file = tempfile::NamedTempFile::new().unwrap();
@@ -79,6 +87,11 @@ impl RecipeTarget {
         .unwrap();
         let mut command = revolve(["target", "test", "--yes", "-f"]);
         command.arg(file.path()).args(accounts.iter().flat_map(|account| ["--account", account]));
+        let value_file = tempfile::NamedTempFile::new().unwrap();
+        if let Some(value) = first_value {
+            fs::write(&value_file, value).unwrap();
+            command.arg("--value-file").arg(value_file.path());
+        }
         let output = command.env("ACCESS", &self.access.1).output().unwrap();
         (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
     }

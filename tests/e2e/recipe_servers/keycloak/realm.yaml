@@ -10,9 +10,9 @@ clients:
     authorizationServicesEnabled: true
     redirectUris: ["https://orders.example.com/*"]
     attributes: {access.token.lifespan: "120", rotation: two-years}
-  - {clientId: tested, serviceAccountsEnabled: true, attributes: {rotation: two-years}}
+  - {clientId: tested, secret: secret-of-tested, serviceAccountsEnabled: true, attributes: {rotation: two-years}}
   # These have neither a service account nor the policy.
-  - {clientId: web-a}
+  - {clientId: web-a, secret: secret-of-web-a}
   - {clientId: web-b, attributes: {client.secret.authentication.allowed.method: client_secret_basic}}
   - {clientId: public, publicClient: true}
   - {clientId: no-policy, secret: secret-of-no-policy, serviceAccountsEnabled: true}

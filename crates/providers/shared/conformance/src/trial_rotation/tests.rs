@@ -207,14 +207,27 @@ async fn assert_passes(suite: ConformanceSuite<'_>, first: Option<Login>) {
 #[tokio::test]
 async fn the_suite_passes_under_each_rule() {
     let service = keeps_last();
-    service.add_key("initial");
-    assert_passes(service.suite(), None).await;
+    assert_passes(service.suite(), Some(service.add_key("initial"))).await;
     assert_eq!(service.ids().len(), 1);
-    assert_passes(in_place(false).suite(), None).await;
+    let service = in_place(false);
+    assert_passes(service.suite(), Some(service.add_key("app"))).await;
+    let service = in_place(false);
     let strategy = Strategy::AlternatingUsers { usernames: ["key1".into(), "key2".into()] };
-    assert_passes(ConformanceSuite { strategy, ..in_place(false).suite() }, None).await;
+    assert_passes(ConformanceSuite { strategy, ..service.suite() }, Some(service.add_key("key1"))).await;
     let service = in_place(true);
     assert_passes(service.suite(), Some(service.add_key("initial"))).await;
+}
+
+#[tokio::test]
+async fn the_suite_does_not_replace_an_only_key_that_it_was_not_given() {
+    for service in [keeps_last(), in_place(false)] {
+        let in_use = service.add_key("app");
+        let reports = service.suite().run(&mut |_| {}).await;
+        assert_eq!(service.id_of(&in_use).as_deref(), Some("app"));
+        assert_eq!(service.state().issued, 0);
+        let verdict = &reports.last().unwrap().verdict;
+        assert!(matches!(verdict, CheckVerdict::Failed(it) if it.contains("`--value-file`")), "{reports:#?}");
+    }
 }
 
 #[tokio::test]
