@@ -31,7 +31,7 @@ pub struct TargetTestArgs {
     /// A test account, left without a working login; give two to test alternating users
     #[arg(long = "account", value_name = "ACCOUNT", required = true, value_parser = NonEmptyStringValueParser::new())]
     accounts: Vec<String>,
-    /// File with the account's current key, which the test ends; required for tokens that rotate themselves
+    /// File with the first account's current key or password, which the test ends; required for recipes that would replace it
     #[arg(long, value_name = "FILE")]
     value_file: Option<PathBuf>,
     /// Directory with the executables for targets of kind `exec`

@@ -19,6 +19,11 @@ pub(crate) enum CheckError {
     Misclassified { condition: &'static str, outcome: Box<StepOutcome> },
     #[error("{error}; `retire` reported: {retired}")]
     NotProven { error: Box<Self>, retired: String },
+    #[error(
+        "the test would replace the current key or password of `{accounts}`, which an application may be using, so \
+         nothing was changed; name only spare accounts, and pass the current value of the first with `--value-file`"
+    )]
+    ExistingValueNotGiven { accounts: String },
     #[error("there is no {0} version")]
     NoVersion(&'static str),
     #[error("the old login does not work: {reason}")]

@@ -93,7 +93,8 @@ impl ConformanceSuite<'_> {
         self.run_from(None, report).await
     }
 
-    /// Like [`Self::run`], but adopts a working value as the first login. A token that rotates itself needs one.
+    /// Like [`Self::run`], but adopts a working value as the first login. A token that rotates itself needs one,
+    /// and so does a recipe whose accounts always have a value.
     pub async fn run_from(
         &self,
         first_value: Option<Material>,
@@ -101,16 +102,22 @@ impl ConformanceSuite<'_> {
     ) -> Vec<CheckReport> {
         let mut trial = TrialRotation::new(self);
         let initial_values = trial.values_at_target().await.ok();
-        trial.replace_last_key(initial_values.as_deref());
+        let lacks_value =
+            first_value.is_none() && trial.would_replace_existing_value(initial_values.as_deref());
         let (mut checks, mut reports) = (CHECKS, Vec::new());
-        if first_value.is_some() || trial.rules().rotates_itself {
+        if first_value.is_some() || lacks_value || trial.rules().rotates_itself {
             // No candidate can be prepared before the value is adopted.
             checks.sort_by_key(|check| {
                 !matches!(check, ConformanceCheck::MissingAccount | ConformanceCheck::FirstLogin)
             });
         }
         for check in checks {
-            let (name, result) = self.run_check(check, first_value.as_ref(), &mut trial).await;
+            let (name, result) = if lacks_value && matches!(check, ConformanceCheck::FirstLogin) {
+                let accounts = self.strategy.usernames().join("` and `");
+                ("the account is a spare one", Err(CheckError::ExistingValueNotGiven { accounts }))
+            } else {
+                self.run_check(check, first_value.as_ref(), &mut trial).await
+            };
             let verdict = result.unwrap_or_else(|error| CheckVerdict::Failed(error.to_string()));
             let must_stop = check.is_prerequisite() && matches!(verdict, CheckVerdict::Failed(_));
             let check_report = CheckReport { check: name, verdict };

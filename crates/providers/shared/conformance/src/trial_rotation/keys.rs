@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use model::process::attempt::{FailureClass, PlaceholderKey, Step, StepOutcome, UnfinishedStep};
 use provider_sdk::{
-    IssueRequest, KeyRules, Login, Material, RetireRequest, ValueOrigin, rights::difference,
+    IssueRequest, KeyRules, Login, Material, RetireRequest, ValueOrigin, is_builtin_kind, rights::difference,
     target::find_target_kind,
 };
 use workers::{
@@ -28,7 +28,6 @@ impl TrialRotation<'_> {
     /// Makes an existing value the first version.
     pub(crate) async fn adopt(&mut self, value: Material) -> Result<String, CheckError> {
         let login = self.identify(value).await?;
-        self.placeholder = None;
         self.verify(OpenedVersion { number: 0, login }).await
     }
 
@@ -80,11 +79,14 @@ impl TrialRotation<'_> {
         })
     }
 
-    /// A test account cannot be emptied if the service keeps its last key, so the first rotation replaces that key.
-    pub(crate) fn replace_last_key(&mut self, initial_values: Option<&[String]>) {
-        if let (true, Some([id])) = (self.rules().keeps_last, initial_values) {
-            self.placeholder = Some(PlaceholderKey::Issued { id: id.clone() });
-        }
+    /// Whether the first rotation would end a value that the account already has. Elsewhere, an existing key stops that
+    /// rotation. These accounts cannot be emptied beforehand, so a spare one looks like one that is in use.
+    pub(crate) fn would_replace_existing_value(&self, initial_values: Option<&[String]>) -> bool {
+        let rules = self.rules();
+        let is_recipe = !is_builtin_kind(&self.suite.target.provider);
+        rules.replaces_in_place
+            || (rules.keeps_last && initial_values.is_none_or(|ids| !ids.is_empty()))
+            || (is_recipe && !matches!(self.origin(), Ok(ValueOrigin::Issued)))
     }
 
     pub(super) const fn placeholder_id(&self) -> Option<&String> {
