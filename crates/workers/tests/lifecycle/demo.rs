@@ -1,5 +1,7 @@
 //! Runs a credential's whole lifecycle against the demo service, task by task, over real TCP.
 
+mod messages;
+
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use model::{
