@@ -118,10 +118,7 @@ pub fn with_warnings(fault: Fault, warnings: &[(String, u16, String)]) -> Fault 
     }
     let fault = Fault { message: details.join("; "), ..fault };
     match warnings.iter().any(|(_, code, _)| *code == PASSWORD_POLICY_VIOLATION) {
-        true => fault.with_advice(
-            "`secrets` of the target sets the length and the characters of passwords; a retry sends the same \
-             password, so after changing `secrets`, abort the rotation and start a new one",
-        ),
+        true => fault.with_advice("`secrets` of the target sets the length and the characters of passwords"),
         false => fault,
     }
 }

@@ -24,7 +24,9 @@ use crate::{
 
 /// How long a store that does not respond may delay a value that is needed now.
 const URGENT_STORE_TIMEOUT: Duration = Duration::from_secs(2);
-const CONFLICT_READ_TIMEOUT: Duration = Duration::from_millis(500);
+/// A read that only adds a warning must leave most of the time to the writes.
+const WARNING_READ_TIMEOUT: Duration = Duration::from_secs(5);
+const URGENT_WARNING_READ_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) async fn publish(
     task: &StepTask,
@@ -33,28 +35,41 @@ pub(super) async fn publish(
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
     let bundle = bundle(task, rotation, candidate(rotation)?)?;
-    let (mut first_fault, mut warnings) = (None, Vec::new());
+    let (mut first_fault, mut warnings) = (None::<Fault>, Vec::new());
     for placement in &rotation.placements {
         let published = async {
             let store = tools.store(placement).await?;
+            let label = SecretPlacement::label(&placement.store.name, &placement.path);
             // An urgent rotation has ignored the refusal in `prepare_store`, so its note must name what it overwrites.
-            // The read only adds a warning, so it must leave most of the time to the write.
-            if is_urgent(rotation)
-                && let Some(Ok(Some(stored))) =
-                    deadline::at_most(CONFLICT_READ_TIMEOUT, store.read(&placement.path)).await
+            let stored = if is_urgent(rotation) {
+                read_for_warning(rotation, store.read(&placement.path)).await
+            } else {
+                Ok(None)
+            };
+            if let Ok(Some(stored)) = &stored
                 && let Some(conflict) =
-                    placement.describe_conflict(reader_login(task, rotation, tools), &stored, &bundle)
+                    placement.describe_conflict(reader_login(task, rotation, tools), stored, &bundle)
             {
-                let label = SecretPlacement::label(&placement.store.name, &placement.path);
                 warnings.push(format!("; the readers of {label} may fail: {conflict}"));
             }
             // Staged again: a store may have been added, or the target have moved, since the install.
             store.stage(&placement.path, &bundle).await?;
             crash_point!("publish.staged");
             store.promote(&placement.path, &bundle).await?;
+            if let Err(fault) = stored {
+                warnings.push(format!(
+                    "; {label} was overwritten without being read, so check its readers: {fault}"
+                ));
+            }
             // The daily check reports this too, so a failure to read it does not fail the publication.
-            if let Ok(Some(time)) = store.deletion_time(&placement.path).await {
-                warnings.push(format!("; store `{}` deletes the value at {time}", placement.store.name));
+            match read_for_warning(rotation, store.deletion_time(&placement.path)).await {
+                Ok(None) => {}
+                Ok(Some(time)) => {
+                    warnings.push(format!("; store `{}` deletes the value at {time}", placement.store.name));
+                }
+                Err(fault) => {
+                    warnings.push(format!("; it is unknown whether {label} deletes the value: {fault}"))
+                }
             }
             Ok::<_, Fault>(())
         };
@@ -66,8 +81,23 @@ pub(super) async fn publish(
             first_fault.get_or_insert(fault);
         }
     }
-    first_fault.map_or(Ok(()), Err)?;
+    if let Some(mut fault) = first_fault {
+        // The next attempt can no longer see what this one has overwritten.
+        fault.message.extend(warnings);
+        return Err(fault);
+    }
     places::install_where_missed(rotation, tools.key_rules(&task.target), provider).await?;
+    let mut store_note = describe_written_stores(rotation);
+    store_note.extend(warnings);
+    if proxy::reads_store(task, rotation)
+        && let Some(proxy_note) = proxy::verify(task, rotation, provider).await?
+    {
+        return Ok(done(format!("{store_note}; {proxy_note}")));
+    }
+    Ok(done(store_note))
+}
+
+fn describe_written_stores(rotation: &RotationContext) -> String {
     let written = rotation.ring.as_ref().map_or(&rotation.placements, |ring| &ring.stores);
     let labels: Vec<String> = written
         .iter()
@@ -84,13 +114,16 @@ pub(super) async fn publish(
                 &format!("; the code behind `{}` gets it only with its next deployment", store.name);
         }
     }
-    store_note.extend(warnings);
-    if proxy::reads_store(task, rotation)
-        && let Some(proxy_note) = proxy::verify(task, rotation, provider).await?
-    {
-        return Ok(done(format!("{store_note}; {proxy_note}")));
-    }
-    Ok(done(store_note))
+    store_note
+}
+
+async fn read_for_warning<T>(
+    rotation: &RotationContext,
+    read: impl Future<Output = Result<T, Fault>>,
+) -> Result<T, Fault> {
+    let limit = if is_urgent(rotation) { URGENT_WARNING_READ_TIMEOUT } else { WARNING_READ_TIMEOUT };
+    let timed_out = || Err(Fault::unreachable(format!("no response within {} ms", limit.as_millis())));
+    deadline::at_most(limit, read).await.unwrap_or_else(timed_out)
 }
 
 /// Opens a store for [`prepare_store`], so that it refuses a write that would break the readers of the secret.

@@ -153,7 +153,27 @@ async fn install(
     let overlaps = matches!(rotation.strategy, Strategy::Overlapping { .. });
     let mut request = InstallRequest { overlaps, ..install_request(rotation, &version.login) };
     request.is_urgent &= places::will_catch_up(rotation, tools.key_rules(&task.target));
-    provider.install(&request).await.map(done)
+    provider.install(&request).await.map(done).map_err(|fault| advise_on_rejection(rotation, version, fault))
+}
+
+/// Most targets do not report in a usable form whether it was their password policy that rejected a change.
+fn advise_on_rejection(rotation: &RotationContext, candidate: &OpenedVersion, fault: Fault) -> Fault {
+    if fault.class != FailureClass::RejectedByTarget || candidate.login.password().is_empty() {
+        return fault;
+    }
+    // The replacement of a revoked password cannot be aborted.
+    let next_step = if publish::is_replacement(rotation) {
+        format!(
+            "run `revolve revocation create version {}@{} --reason-code superseded --reason REASON`",
+            rotation.credential, candidate.number
+        )
+    } else {
+        "abort the rotation and start a new one".to_owned()
+    };
+    fault.with_advice(&format!(
+        "a retry sends the same password, so if a password policy rejects it, change the target's `secrets`, then \
+         {next_step}"
+    ))
 }
 
 /// A problem of the second user does not hold up the replacement of a revoked value for the first.
