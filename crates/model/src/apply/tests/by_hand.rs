@@ -91,6 +91,21 @@ fn a_person_checks_the_gate_before_disabling_the_old_value() {
 }
 
 #[test]
+fn one_confirmation_retires_the_old_value_after_the_consumers_have_switched() {
+    let mut machine = manual_machine();
+    machine.ok(consumer("edge", true));
+    let id = machine.trigger();
+    let reserved = StepOutcome::Reserved { principal: "shop".into(), foreign_keys: Vec::new() };
+    machine.attempt(Job::Rotation(id), Step::Prepare, reserved);
+    machine.ok(confirm(id, Some("key-2")));
+    machine.perform(id, &[Step::Publish]);
+    machine.deliver("edge");
+    machine.enforce("edge", machine.rotation(id).published_revision.unwrap());
+    machine.ok(confirm(id, None));
+    assert_eq!(machine.stage(id), RotationStage::Settled);
+}
+
+#[test]
 fn a_manual_rotation_needs_confirmation_of_install_and_retire() {
     let mut machine = manual_machine();
     let id = machine.trigger();

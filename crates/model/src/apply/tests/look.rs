@@ -1,13 +1,22 @@
 //! Backup records, and login checks during an unconfirmed restore.
 
-use super::{Machine, name};
+use super::{
+    Machine,
+    machine::{alternating, credential},
+    name,
+};
 use crate::{
     caps,
-    command::{ConfirmRestore, LoginCheckResult, RecordBackupCompleted, RecordLoginChecks, RecordRestore},
+    command::{
+        ConfirmRestore, LoginCheckResult, PutCredential, PutStore, RaiseLevel, RecordBackupCompleted,
+        RecordLoginChecks, RecordRestore,
+    },
     ledger::LedgerHead,
+    level::Level,
     outcome::CommandEffect,
     process::attempt::Liveness,
     refusal::Code,
+    resource::credential::SecretPlacement,
     time::{Span, Time},
 };
 
@@ -98,4 +107,23 @@ fn a_login_is_rechecked_only_if_its_result_was_unknown() {
         0,
         "no restore is pending"
     );
+}
+
+#[test]
+fn a_store_that_is_added_to_a_credential_is_checked_at_once() {
+    for (level, expected) in [(Level::FIFTH, 0), (Level::NEWEST, 1)] {
+        let mut machine = Machine::alternating();
+        machine.ok(RaiseLevel { to: level });
+        machine.ok(PutStore { name: name("kv"), kind: "vault".into(), params: [].into(), access: None });
+        let due = |machine: &Machine| machine.state.versions_due_for_login_check(None, machine.now).count();
+        let mut stores = Vec::new();
+        for path in ["first", "second"] {
+            machine.ok_by("system", login_checks(Liveness::Live, ""));
+            machine.ok(PutCredential { stores: stores.clone(), ..credential("orders-db", alternating()) });
+            assert_eq!(due(&machine), 0);
+            stores.push(SecretPlacement { store: name("kv"), path: path.into(), keys: [].into() });
+            machine.ok(PutCredential { stores: stores.clone(), ..credential("orders-db", alternating()) });
+            assert_eq!(due(&machine), expected);
+        }
+    }
 }

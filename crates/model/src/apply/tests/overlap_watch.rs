@@ -193,7 +193,10 @@ fn the_next_rotation_leaves_the_readers_of_a_store_time_to_refresh_their_cache()
         assert_eq!(machine.stage(id), RotationStage::Drain);
         machine.refused(Code::RotationInFlight, trigger());
         machine.wait(Span::minutes(1));
-        machine.trigger();
+        // After an abort the credential still has its old value, so the run was delayed instead of skipped.
+        assert_eq!(machine.credential().rotation != Some(id), is_aborted);
+        let next = if is_aborted { machine.credential().rotation.unwrap() } else { machine.trigger() };
+        assert_eq!(machine.stage(next), RotationStage::Retire);
     }
     let (mut machine, _) = in_overlap(Level::FIFTH, OverlapEndAction::Hold, false);
     machine.trigger();
