@@ -143,7 +143,7 @@ fn render_deferred_table(list: &ScheduleList, max_rows: usize, now: Time) -> Mar
                 td {
                     @match &deferral.by {
                         DeferredBy::Freeze(name) => { "freeze " (resource_link(Kind::Freeze, name.as_str())) },
-                        DeferredBy::Window | DeferredBy::Stagger => (deferral.by),
+                        DeferredBy::Window | DeferredBy::Stagger | DeferredBy::Abort => (deferral.by),
                     }
                 }
             }

@@ -81,7 +81,7 @@ pub struct LoginCheck {
     /// Whether the version is withheld until a test is conclusive, because a restore may have lost a newer one.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub is_awaited: bool,
-    /// Whether the problems in `stores` were found by a check on request, which repairs nothing.
+    /// Whether a store was added, or the problems in `stores` were found by a check on request, which repairs nothing.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub is_repair_due: bool,
 }

@@ -332,6 +332,7 @@ note_codes! {
     ItsWindow "its window",
     ItsStagger "its stagger",
     FreezeNamed "freeze `{name}`",
+    AnAbortedRotation "an aborted rotation",
     WithoutApprover "break-glass without an approver as {roles} for up to {ttl}",
     RoleNamed "role `{role}`",
     UncomparedRights "other rights",

@@ -176,6 +176,12 @@ pub struct AdoptedSecret {
     pub unclaimed_user: Option<String>,
 }
 
+impl Credential {
+    fn has_placement(&self, placement: &SecretPlacement) -> bool {
+        self.stores.iter().any(|it| it.store == placement.store && it.path == placement.path)
+    }
+}
+
 impl Apply for PutCredential {
     fn level(&self) -> Level {
         // Custom store keys need level 3. The stored path has one further line for each key.
@@ -198,11 +204,7 @@ impl Apply for PutCredential {
         if old.is_none_or(|old| old.target != self.target) {
             scopes.push(ChangeScope::Target(&self.target, TargetUse::Declare(identity)));
         }
-        let is_added = |placement: &&SecretPlacement| {
-            old.is_none_or(|old| {
-                !old.stores.iter().any(|it| it.store == placement.store && it.path == placement.path)
-            })
-        };
+        let is_added = |placement: &&SecretPlacement| old.is_none_or(|old| !old.has_placement(placement));
         scopes.extend(self.stores.iter().filter(is_added).map(|it| ChangeScope::StorePath(it, identity)));
         if old.is_none() {
             let waiting = state.consumers().values().filter(|consumer| consumer.lists_credential(&self.name));
@@ -248,6 +250,7 @@ impl Apply for PutCredential {
                 .put((self.name.clone(), adopt.version), adopted_version(self, adopt, state.counters.now));
         }
         let has_moved = old.is_some_and(|old| old.target != self.target);
+        let has_new_store = old.is_some_and(|old| self.stores.iter().any(|it| !old.has_placement(it)));
         if let Some(old) = old {
             state.index.remove_credential(old);
         }
@@ -258,6 +261,9 @@ impl Apply for PutCredential {
         let effect = put_if_changed(&mut state.resource.credentials, self.name.clone(), credential);
         if has_moved {
             state.rebuild_untried_endings();
+        }
+        if has_new_store {
+            state.request_store_repair(&self.name);
         }
         hooks::announce(state, CoreEvent::CredentialWritten(self));
 

@@ -300,6 +300,29 @@ impl State {
             .filter(is_active)
     }
 
+    /// Makes the check of the current version due, which writes that version to the stores that lack it.
+    pub(crate) fn request_store_repair(&mut self, name: &CredentialName) {
+        if self.level() < Level::SIXTH || self.is_observing() {
+            return;
+        }
+        let Some(version) = self.credentials().get(name).and_then(|it| it.current) else { return };
+        let key = (name.clone(), version);
+        // Until the first check, the last test is the rotation's. A version without either is due anyway.
+        let verification = self.versions().get(&key).and_then(|it| it.verified).map(|at| LoginCheck {
+            credential: name.clone(),
+            version,
+            at,
+            found: Liveness::Live,
+            note: String::new(),
+            stores: String::new(),
+            is_awaited: false,
+            is_repair_due: false,
+        });
+        if let Some(last) = self.login_checks().get(&key).cloned().or(verification) {
+            self.restore.login_checks.put(key, LoginCheck { is_repair_due: true, ..last });
+        }
+    }
+
     fn record_key_times(&mut self, key: &(CredentialName, u32), reported: KeyTimes) {
         let Some(version) = self.versions().get(key) else { return };
         let tested_at = self

@@ -352,7 +352,7 @@ async fn write_if_safe(
     if repair_mode == RepairMode::Never {
         return Ok(StoreStatus::Problem(missing_issue(format!(
             "consumers read {description} there; version {version} is written at the next daily check, or about \
-             a minute after `revolve credential check`, once no rotation is in progress"
+             a minute after you add the store or run `revolve credential check`, once no rotation is in progress"
         ))));
     }
     write.await?;

@@ -121,6 +121,11 @@ impl State {
         for (due, candidate) in due {
             let constraints = StartConstraints::new(self, &mut cache, candidate, due);
             let mut action = decide_due_action(candidate, &constraints, due, now);
+            if matches!(action, DueAction::Start)
+                && let Some(until) = self.delay_after_abort(candidate)
+            {
+                action = DueAction::Defer(until, DeferredBy::Abort);
+            }
             if matches!(action, DueAction::Start) && self.skip_reason(&candidate.credential).is_none() {
                 if let Some(stagger) = candidate.settings.stagger {
                     earliest = earliest.max(starts.next_slot(stagger));
@@ -170,6 +175,14 @@ impl State {
         };
         self.plan_early_run(&credential);
         self.audit_system_change(before, "schedule.due", format!("schedule/{name}"), effect);
+    }
+
+    /// Until when a run waits for the caches of store readers. An aborted rotation has not replaced the value, so it is
+    /// no reason to skip the run. The renewal of an expiring key is not delayed.
+    fn delay_after_abort(&self, schedule: &Schedule) -> Option<Time> {
+        let (rotation, until) = self.overlap_needed_for_caches(&schedule.credential)?;
+        let is_renewal_due_first = schedule.early_run.is_some_and(|early| early < until);
+        (rotation.is_reverted() && !is_renewal_due_first).then_some(until)
     }
 
     fn skip_reason(&self, credential: &CredentialName) -> Option<String> {

@@ -27,6 +27,8 @@ pub enum DeferredBy {
     Window,
     Stagger,
     Freeze(FreezeName),
+    /// Readers of a store may have the version of an aborted rotation cached. From feature level 6 on.
+    Abort,
 }
 
 impl DeferredBy {
@@ -36,6 +38,7 @@ impl DeferredBy {
             Self::Window => note!(ItsWindow),
             Self::Stagger => note!(ItsStagger),
             Self::Freeze(name) => note!(FreezeNamed, name),
+            Self::Abort => note!(AnAbortedRotation),
         }
     }
 }

@@ -157,7 +157,12 @@ fn enums_with_content_keep_their_numbers() {
         SecretLocation::SignIn(name("s")),
     ]);
     assert_numbered(&StreamStatus::ALL);
-    assert_numbered(&[DeferredBy::Window, DeferredBy::Stagger, DeferredBy::Freeze(name("f"))]);
+    assert_numbered(&[
+        DeferredBy::Window,
+        DeferredBy::Stagger,
+        DeferredBy::Freeze(name("f")),
+        DeferredBy::Abort,
+    ]);
     let webhook = Webhook { url: user(), sign_with: Some(name("c")) };
     assert_numbered(&[Channel::Feed, Channel::Webhook(webhook)]);
     assert_numbered(&stream_changes());
