@@ -1,6 +1,7 @@
 //! Tests against MariaDB: two passwords per user, alternating users, and the problems that can block a rotation.
 
 pub mod may;
+mod proxy;
 pub mod second_user;
 mod sweep;
 mod unobserved;

@@ -185,6 +185,12 @@ async fn undeclared_standby_is_reported_and_severed_only_once_trusted() {
     let named: Vec<_> =
         places.iter().map(|place| (place.name.as_str(), place.unavailable_reason.is_some())).collect();
     assert_eq!(named, [(stage.proxy.address().to_string().as_str(), false), ("127.0.0.2", true)]);
+    // Neither a standby that is down nor another address of the primary explains the replication connection.
+    for declared in [port::loopback(port::free()), stage.postgres.address()] {
+        stage.set_param("standbys", declared);
+        assert_use_is_unknown(&stage, &version).await;
+    }
+    stage.target.params.remove("standbys");
 
     stage.set_param("port", stage.postgres.port());
     stage.set_param("tls", "verify");
@@ -201,6 +207,36 @@ async fn undeclared_standby_is_reported_and_severed_only_once_trusted() {
     let message = stage.perform(Step::Sever, &retirement).await.to_string();
     assert!(message.contains("1 session closed") && !message.contains("not terminated"), "{message}");
     assert!(!is_session_alive(&session).await);
+}
+
+#[tokio::test]
+async fn an_inactive_replication_slot_limits_the_proof_unless_a_declared_standby_is_down() {
+    let mut stage = ProviderFixture::new().await;
+    let version = stage.publish_version(&stage.single_user_rotation(), None, 1).await;
+    let slot = "SELECT pg_create_physical_replication_slot('reports')";
+    stage.postgres.admin().await.batch_execute(slot).await.unwrap();
+    let activity = stage.provider().inspector().logins_since(&version.login, Time::MAX).await;
+    assert!(activity.is_ok(), "an abandoned slot must not hold up rotations: {activity:?}");
+    let retirement = RotationContext { retiring: vec![version], ..stage.single_user_rotation() };
+    expect_success(&stage.perform(Step::Retire, &retirement).await);
+    for step in [Step::Sever, Step::ProveRefused] {
+        let outcome = stage.perform(step, &retirement).await;
+        assert!(expect_success(&outcome).contains("`reports`"), "{outcome:?}");
+    }
+    stage.set_param("standbys", port::loopback(port::free()));
+    assert_eq!(stage.provider().inspector().hidden_sessions().await.unwrap(), None);
+}
+
+#[tokio::test]
+async fn an_undeclared_standby_of_a_standby_limits_the_proof() {
+    let mut stage = ProviderFixture::new().await;
+    let standby = stage.postgres.start_standby().await;
+    let _cascading = standby.start_standby().await;
+    stage.set_param("standbys", standby.address());
+    harness::eventually("the second standby to be named", super::POLL_TIMEOUT, async || {
+        stage.provider().inspector().hidden_sessions().await.unwrap().is_some()
+    })
+    .await;
 }
 
 async fn assert_use_is_unknown(stage: &ProviderFixture, version: &OpenedVersion) {

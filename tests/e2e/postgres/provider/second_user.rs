@@ -204,6 +204,7 @@ async fn the_subscription_of_a_retired_user_keeps_running() {
         expect_success(&stage.perform(step, &retirement).await);
     }
     assert!(postgres.try_login("app_a", first.login.password()).await.is_err());
+    assert_rules_without_a_password_limit_the_proof(&stage, &retirement).await;
     stage.sql("shop", "ALTER SUBSCRIPTION prices ENABLE").await;
     stage.sql("source", "INSERT INTO prices VALUES (1)").await;
     let shop = postgres.client("app_b", second.login.password(), "shop").await.unwrap();
@@ -213,6 +214,25 @@ async fn the_subscription_of_a_retired_user_keeps_running() {
     .await;
     let third = stage.publish_version(&run, Some(&second), 3).await;
     stage.run_as(&third, "TABLE prices").await;
+}
+
+async fn assert_rules_without_a_password_limit_the_proof(
+    stage: &ProviderFixture,
+    retirement: &RotationContext,
+) {
+    let prove = async || expect_success(&stage.perform(Step::ProveRefused, retirement).await).to_owned();
+    let claim = "refused except at logins without a password";
+    let unread = prove().await;
+    assert!(unread.contains(claim) && unread.contains("pg_hba_file_rules"), "{unread}");
+    let grant = "GRANT SELECT ON pg_hba_file_rules TO revolve; GRANT EXECUTE ON FUNCTION pg_hba_file_rules TO revolve";
+    stage.sql("postgres", grant).await;
+    stage.prepend_hba_rule("host template1 app 127.0.0.1/32 trust").await;
+    let proven = prove().await;
+    assert!(!proven.contains("except"), "{proven}");
+    stage.prepend_hba_rule("host template1 +orders 127.0.0.1/32 trust").await;
+    assert!(stage.postgres.client("app_a", "any password", "template1").await.is_ok());
+    let admitted = prove().await;
+    assert!(admitted.contains(claim) && admitted.contains("line 1 (trust)"), "{admitted}");
 }
 
 #[tokio::test]

@@ -149,6 +149,25 @@ async fn a_lease_relies_on_the_test_of_one_with_the_same_role_and_is_still_prove
 }
 
 #[tokio::test]
+async fn a_lease_is_tested_in_the_database_of_its_consumers() {
+    let mut stage = ProviderFixture::new().await;
+    stage.postgres.admin().await.batch_execute("CREATE DATABASE shop").await.unwrap();
+    stage.set_param("consumer_database", "shop");
+    stage
+        .prepend_hba_rule(
+            "host shop revolve_bg_2_test 127.0.0.1/32 reject\nhost shop revolve_bg_3_test 127.0.0.1/32 trust",
+        )
+        .await;
+    let usable = stage.perform_grant_step(Step::Install, &lease(1, "orders")).await;
+    assert!(!expect_success(&usable).contains("no session"), "{usable:?}");
+    // The rule may reject only Revolve's address.
+    let rejected = stage.perform_grant_step(Step::Install, &lease(2, "orders")).await;
+    assert!(expect_success(&rejected).contains("the test login got no session at"), "{rejected:?}");
+    let open = stage.perform_grant_step(Step::Install, &lease(3, "orders")).await;
+    assert!(open.to_string().contains("accepts any password"), "{open:?}");
+}
+
+#[tokio::test]
 async fn after_a_failed_test_every_lease_is_tested() {
     let stage = ProviderFixture::new().await;
     stage.prepend_hba_rule("host all revolve_bg_1_test 127.0.0.1/32 reject").await;
