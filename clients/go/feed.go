@@ -44,6 +44,10 @@ type feed struct {
 	gaps     int
 	delays   backoff
 	warnedAt time.Time
+	// polledAt is when [Client.Follow] last received a response, on the wall clock, which advances during a suspension.
+	polledAt time.Time
+	// mayLackReceipts is set until everything has been acknowledged again.
+	mayLackReceipts bool
 }
 
 func (c *Client) newFeed(instance string) (*feed, error) {

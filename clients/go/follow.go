@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"io/fs"
+	"net/http"
 	"os"
 	"strings"
 	"time"
@@ -14,6 +15,9 @@ import (
 
 // leaveTimeout limits how long leaving delays a shutdown.
 const leaveTimeout = 2 * time.Second
+
+// repeatReceiptsAfter is the time between two polls, after which the cluster may have dropped the instance's receipts.
+const repeatReceiptsAfter = time.Minute
 
 // Handler enforces an update, and must be safe to repeat. The text of its error is logged and sent to the cluster.
 type Handler func(context.Context, Update) error
@@ -80,19 +84,24 @@ func generateInstanceName() string {
 
 func (f *feed) followPage(ctx context.Context, placeFile string, handler Handler) error {
 	before := f.place
+	if err := f.tolerate(ctx, f.repeatReceipts(ctx)); err != nil {
+		return err
+	}
 	if err := f.tolerate(ctx, f.acknowledge(ctx)); err != nil {
 		return err
 	}
 	// A cluster that cannot store an acknowledgement may still have revocations to deliver.
 	wait := pollWait
-	if f.Unacknowledged != nil {
+	if f.Unacknowledged != nil || f.mayLackReceipts || (f.Revision > 0 && f.wasAbsent()) {
 		wait = 0
 	}
 	updates, err := f.fetch(ctx, wait)
 	if err != nil {
 		return f.tolerate(ctx, err)
 	}
-	if f.Unacknowledged == nil {
+	f.mayLackReceipts = f.mayLackReceipts || (before.Revision > 0 && f.wasAbsent())
+	f.polledAt = time.Now().Round(0)
+	if f.Unacknowledged == nil && !f.mayLackReceipts {
 		f.delays = backoff{}
 	}
 	if len(updates) == 0 && f.place != before {
@@ -115,6 +124,24 @@ func (f *feed) followPage(ctx context.Context, placeFile string, handler Handler
 		}
 	}
 	return nil
+}
+
+func (f *feed) wasAbsent() bool {
+	return time.Since(f.polledAt) > repeatReceiptsAfter
+}
+
+// repeatReceipts makes the next acknowledgement cover everything, because an instance that has left, expired or changed
+// its name has no receipts. The cluster accepts receipts only for revisions that it has sent, and a snapshot counts as
+// sending all of them.
+func (f *feed) repeatReceipts(ctx context.Context) error {
+	if !f.mayLackReceipts || f.needsSnapshot {
+		return nil
+	}
+	err := f.client.Call(ctx, Request{Method: http.MethodGet, Path: "/v1/feed/snapshot", Header: f.header}, nil)
+	if err == nil {
+		f.mayLackReceipts, f.Unacknowledged = false, &[2]uint64{1, f.Revision}
+	}
+	return err
 }
 
 // deliver calls the handler until it succeeds.

@@ -11,6 +11,8 @@ export const POLL_SECONDS = 10;
 const PAGE_SIZE = 500;
 /** How long acknowledgements are batched while more events are pending. */
 const ACK_BATCH_MS = 1_000;
+/** The time between two polls, after which the cluster may have dropped the instance and its receipts. */
+const REPEAT_RECEIPTS_MS = 60_000;
 /**
  * After this many consecutive responses without a newer timestamp, the server is assumed to be partitioned from the
  * cluster.
@@ -91,6 +93,9 @@ export class Feed {
   #handledCount = 0;
   #unacknowledged: Range | undefined;
   #acknowledgedAt = performance.now();
+  /** On the wall clock, which advances while the host is suspended. */
+  #polledAt = Date.now();
+  #mayLackReceipts = false;
   #subscription: string | undefined;
   #saved: string | null = null;
   #isCaughtUp = false;
@@ -151,6 +156,7 @@ export class Feed {
     if (!this.#hasOwnName && place.instance) {
       this.#instance = place.instance;
     }
+    this.#polledAt = 0;
     this.position = place.revision;
     this.#fetchedRevision = place.revision;
     this.#subscription = place.subscription;
@@ -208,11 +214,28 @@ export class Feed {
 
   /** Makes one attempt to acknowledge the enforced updates, if there are any. */
   async acknowledge(): Promise<void> {
+    if (this.#mayLackReceipts && !this.#needsSnapshot) {
+      await this.#repeatReceipts();
+    }
     if (this.#unacknowledged && (await this.sendReceipt([this.#unacknowledged], { stage: "enforced" }))) {
       this.#unacknowledged = undefined;
       this.#acknowledgedAt = performance.now();
       this.#backoff.reset();
     }
+  }
+
+  /**
+   * Acknowledges everything again, because an instance that has left, expired or changed its name has no receipts. The
+   * cluster accepts receipts only for revisions that it has sent, and a snapshot counts as sending all of them.
+   */
+  async #repeatReceipts(): Promise<void> {
+    const response = await this.#send({ method: "GET", path: "/v1/feed/snapshot" });
+    if (response instanceof RevolveError) {
+      this.#retryOrThrow(response);
+      return;
+    }
+    this.#mayLackReceipts = false;
+    this.#unacknowledged = [1, this.position];
   }
 
   /** Makes one attempt to report why the update that `next` returned could not be handled. */
@@ -249,6 +272,9 @@ export class Feed {
       this.#needsSnapshot = true;
       return;
     }
+    const wasAbsent = Date.now() - this.#polledAt > REPEAT_RECEIPTS_MS;
+    this.#mayLackReceipts ||= wasAbsent && this.#keepsRunning && this.position > 0;
+    this.#polledAt = Date.now();
     this.#enqueueEvents(response);
     if (this.#pending.length > 0 || performance.now() - sentAt >= seconds * 500) {
       this.#emptyPollBackoff.reset();

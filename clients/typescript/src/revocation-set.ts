@@ -105,9 +105,12 @@ export class RevocationTable {
       case "hold-lifted":
         versions.set(version, "active");
         break;
-      default:
-        // This also fails closed on an unknown event kind from a newer cluster.
+      case "credential-revoked":
         versions.set(version, event.reasonCode === "hold" ? "held" : "revoked");
+        break;
+      default:
+        // Fail closed on an unknown event kind from a newer cluster.
+        versions.set(version, "revoked");
     }
   }
 

@@ -8,7 +8,8 @@
 //!
 //! let options = Options::new(["http://127.0.0.1:7800"]).token("rvlt_…".into());
 //! let client = Client::connect(options)?;
-//! let mut feed = client.subscribe(SubscribeOptions::default());
+//! // Each replica needs its own name, or it would acknowledge for the others.
+//! let mut feed = client.subscribe_as("orders-0", SubscribeOptions::default());
 //! let mut revoked = RevocationSet::new();
 //! loop {
 //!     let update = feed.next().await?;

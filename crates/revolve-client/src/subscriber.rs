@@ -113,7 +113,10 @@ struct ProgressState {
 }
 
 impl Client {
-    /// Follows the feed, starting after `options.after`.
+    /// Follows the feed, starting after `options.after`, without an instance name.
+    ///
+    /// Replicas without a name count as one, so the first acknowledges for all. If your application has several
+    /// replicas and acknowledges events, use [`Client::subscribe_as`].
     #[must_use]
     pub fn subscribe(&self, options: SubscribeOptions) -> Subscriber {
         self.subscribe_as("", options)

@@ -36,6 +36,8 @@ HANDLER_BACKOFF = (1.0, 60.0)
 """Minimum and maximum delay before a failed handler is retried, in seconds."""
 ACKNOWLEDGE_SECONDS = 1.0
 """Maximum time for which acknowledgements are batched while updates are pending."""
+REPEAT_RECEIPTS_SECONDS = 60.0
+"""Time between two polls, after which the cluster may have dropped the instance and its receipts."""
 MAX_STALE_RESPONSES = 3
 """Number of consecutive responses without a newer timestamp, after which the server is considered partitioned."""
 WARN_AFTER_SECONDS = 30.0
@@ -115,6 +117,8 @@ class Feed:
         self._fetched = 0
         self._unacknowledged: tuple[int, int] | None = None
         self._acknowledged_at = time.monotonic()
+        self._polled_at = time.time()
+        self._may_lack_receipts = False
         self._needs_snapshot = needs_snapshot
         self._subscription: str | None = None
         self._saved: str | None = None
@@ -136,6 +140,7 @@ class Feed:
         self._saved = yield BlockingCall(self._place.load)
         if self._saved is not None:
             self._resume(self._saved)
+            self._polled_at = 0.0
         if self._keeps_running and not self._has_own_name:
             yield from self._save()
 
@@ -199,10 +204,23 @@ class Feed:
 
     def acknowledge(self) -> Steps[None]:
         """Try once to send the pending acknowledgements, if there are any."""
+        if self._may_lack_receipts and not self._needs_snapshot:
+            yield from self._repeat_receipts()
         if self._unacknowledged is not None and (yield from self.send_receipt([self._unacknowledged])):
             self._unacknowledged = None
             self._acknowledged_at = time.monotonic()
             self._backoff.reset()
+
+    def _repeat_receipts(self) -> Steps[None]:
+        """Acknowledge everything again, because an instance that has left, expired or changed its name has no receipts.
+
+        The cluster accepts receipts only for revisions that it has sent, and a snapshot counts as sending all of them.
+        """
+        response = yield from send(self._request("GET", "/v1/feed/snapshot"))
+        if isinstance(response, RevolveError):
+            self._retry_or_raise(response)
+            return
+        self._may_lack_receipts, self._unacknowledged = False, (1, self.position)
 
     def failed(self, error: Exception) -> Steps[None]:
         """Try once to report why the update that `next` returned could not be handled."""
@@ -231,6 +249,10 @@ class Feed:
         if isinstance(response, RevolveError) or self._has_new_subscription(response):
             self._needs_snapshot = True
             return
+        # Unlike the monotonic clock, the wall clock advances while the host is suspended.
+        was_absent = time.time() - self._polled_at > REPEAT_RECEIPTS_SECONDS
+        self._may_lack_receipts |= was_absent and self._keeps_running and self.position > 0
+        self._polled_at = time.time()
         self._enqueue_events(response)
         if self._pending or time.monotonic() - requested_at >= seconds / 2:
             self._early_return_backoff.reset()

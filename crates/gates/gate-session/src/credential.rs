@@ -47,6 +47,8 @@ struct CredentialVersions {
     closed_at: Option<Instant>,
     /// When `current` replaced another version, if the credential is used at an HTTP upstream.
     replaced_http_key_at: Option<Instant>,
+    /// Whether no listener can log in by itself, so that only its callers' requests test a version.
+    is_tested_only_by_callers: bool,
 }
 
 /// The state of a credential, for metrics.
@@ -277,9 +279,16 @@ impl TrackedCredential {
         self.failure_message().or_else(|| self.state.borrow().http_refusal(condition))
     }
 
-    /// Whether `condition` is about a key for an HTTP upstream that no request has tested.
+    /// Whether `condition` is about a version that neither the gate nor a request has tested.
     pub fn is_untested(&self, condition: EnforcementCondition) -> bool {
-        self.state.borrow().untested_since(condition).is_some()
+        let state = self.state.borrow();
+        let was_accepted = state.current.as_ref().is_some_and(|it| it.works_over_http() == Some(true));
+        let lacks_test = state.is_tested_only_by_callers && !was_accepted;
+        (lacks_test && condition.needs_newest_version()) || state.untested_since(condition).is_some()
+    }
+
+    pub fn mark_tested_only_by_callers(&self) {
+        self.update_state(|state| state.is_tested_only_by_callers = true);
     }
 
     fn switch_to(&self, state: &mut CredentialVersions, secret: v1::GetSecretResponse) {

@@ -365,7 +365,8 @@ impl PendingAcks {
 
     /// What the acknowledgement of these revisions rests on. It claims no check for a key that nothing has tested.
     pub fn basis_of(&self, revisions: &RangeInclusive<u64>) -> &'static str {
-        if self.untested.iter().any(|revision| revisions.contains(revision)) { "" } else { "pool-closed" }
+        let is_untested = self.untested.iter().any(|revision| revisions.contains(revision));
+        if is_untested { "process-alive" } else { "pool-closed" }
     }
 
     pub fn mark_reported(&mut self, revisions: &RangeInclusive<u64>, detail: String) {

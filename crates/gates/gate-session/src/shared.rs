@@ -142,6 +142,11 @@ impl GateContext {
         self.credentials.iter().map(|(name, credential)| (name.as_str(), credential.stats()))
     }
 
+    /// Records that no listener can test a login of this credential by itself.
+    pub fn mark_tested_only_by_callers(&self, credential: &str) {
+        self.credential(credential).mark_tested_only_by_callers();
+    }
+
     pub fn cut_all(&self, reason: &Refusal) {
         self.cut_where(|_| Some(reason.clone()));
     }

@@ -200,6 +200,16 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_gate_that_has_never_had_a_request_claims_no_test() {
+        let (fixture, mut pending) = (TestGate::ready(listener()).await, PendingAcks::default());
+        fixture.gate.mark_tested_only_by_callers(CREDENTIAL);
+        pending.apply_event(&fixture.gate, &event(1, CredentialRotated, 2));
+        fixture.complete_fetch(2).await;
+        assert_eq!(pending.next_enforced_range(&fixture.gate), Some(1..=1));
+        assert_eq!(pending.basis_of(&(1..=1)), "process-alive");
+    }
+
+    #[tokio::test]
     async fn what_keeps_a_connection_on_the_old_login_is_reported_but_is_no_failure() {
         let (fixture, mut pending) = (TestGate::ready(listener()).await, PendingAcks::default());
         let (gate, session) = (&fixture.gate, fixture.admit().await.unwrap());

@@ -323,10 +323,18 @@ impl Gate {
     }
 
     fn verify_login(&self) -> VerifyLogin {
-        let verifier = Arc::clone(&self.0.verifier);
+        let (verifier, shared) = (Arc::clone(&self.0.verifier), Arc::clone(&self.0.shared));
         Box::new(move |credential, login| {
-            let (verifier, credential) = (Arc::clone(&verifier), credential.to_owned());
-            async move { verifier.verify(&credential, &login).await.map(drop) }.boxed()
+            let (verifier, shared) = (Arc::clone(&verifier), Arc::clone(&shared));
+            let credential = credential.to_owned();
+            async move {
+                verifier.verify(&credential, &login).await.map(|listeners| {
+                    if listeners.is_empty() {
+                        shared.mark_tested_only_by_callers(&credential);
+                    }
+                })
+            }
+            .boxed()
         })
     }
 

@@ -96,6 +96,16 @@ final class Feed {
         }
     }
 
+    /**
+     * Makes the next acknowledgement cover everything that was fetched. The cluster accepts receipts only for revisions
+     * that it has sent, and a snapshot counts as sending all of them.
+     */
+    void markAllEnforced() throws InterruptedException {
+        transport.tryEachNode(snapshotRequest(), Start.class);
+        unacknowledged.clear();
+        unacknowledged.add(new RangeInput(1, fetched));
+    }
+
     void acknowledge() throws InterruptedException {
         acknowledge("");
     }

@@ -19,6 +19,9 @@ final class Follower {
 
     private static final int MAX_TLS_FAILURES = 3;
 
+    /** The time between two polls, after which the cluster may have dropped the instance and its receipts. */
+    private static final long REPEAT_RECEIPTS_MS = 60_000;
+
     private final Feed feed;
     private final Retries retries;
     private final Path file;
@@ -27,6 +30,8 @@ final class Follower {
     private Place saved;
     private boolean hasFailed;
     private int tlsFailures;
+    private long polledAtMs;
+    private boolean mayLackReceipts;
 
     Follower(Transport transport, FollowOptions options, Update.Handler handler) {
         retries = new Retries(transport);
@@ -50,7 +55,11 @@ final class Follower {
         save(feed.fetched);
         while (!Thread.interrupted()) {
             try {
-                enforceAll(feed.poll(Feed.POLL_SECONDS));
+                enforceAll(poll());
+                if (mayLackReceipts) {
+                    feed.markAllEnforced();
+                    mayLackReceipts = false;
+                }
                 feed.acknowledge();
                 save(feed.fetched);
                 retries.reset();
@@ -60,6 +69,20 @@ final class Follower {
             }
         }
         throw new InterruptedException();
+    }
+
+    private List<? extends Update> poll() throws InterruptedException {
+        boolean hasHandledEvents = feed.fetched > 0;
+        var updates = feed.poll(mayLackReceipts || hasHandledEvents && wasAbsent() ? 0 : Feed.POLL_SECONDS);
+        // An instance that has left, expired or changed its name has no receipts.
+        mayLackReceipts |= hasHandledEvents && wasAbsent();
+        polledAtMs = System.currentTimeMillis();
+        return updates;
+    }
+
+    /** Uses the wall clock, which advances while the host is suspended. */
+    private boolean wasAbsent() {
+        return System.currentTimeMillis() - polledAtMs > REPEAT_RECEIPTS_MS;
     }
 
     /** Acknowledges about once a second meanwhile, because a majority of the nodes writes each acknowledgement. */
