@@ -147,6 +147,12 @@ fn print_next_steps(
             report.node
         ));
     }
+    if !is_rehearsal {
+        app.output.print_note(
+            "revocations and holds from after the restored state are lost: repeat them as soon as the node runs, \
+             because it tells consumers that those versions are valid",
+        );
+    }
     let config_path = config_path.display();
     app.output.print_note(&if is_rehearsal {
         format!("next: revolve server --config {config_path}; inspect the rehearsal, then stop it and delete its data directory")
