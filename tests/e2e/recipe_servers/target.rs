@@ -50,7 +50,7 @@ impl RecipeTarget {
 
     /// For a recipe that replaces an account's only password. `password` is that of the first account.
     pub fn assert_conforms_only_with_password(&self, accounts: &[&str], password: &str) {
-        self.assert_test_fails_with_accounts(accounts, "`--value-file`");
+        self.assert_test_fails_with_accounts(accounts, "nothing was changed");
         let (has_passed, output) = self.run_conformance_suite(accounts, Some(password));
         assert!(has_passed && output.contains("both logged in"), "{output}");
         assert!(!output.contains("accepts any account"), "{output}");

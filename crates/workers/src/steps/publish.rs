@@ -62,13 +62,13 @@ pub(super) async fn publish(
                 ));
             }
             // The daily check reports this too, so a failure to read it does not fail the publication.
+            let name = &placement.store.name;
             match read_for_warning(rotation, store.deletion_time(&placement.path)).await {
                 Ok(None) => {}
-                Ok(Some(time)) => {
-                    warnings.push(format!("; store `{}` deletes the value at {time}", placement.store.name));
-                }
+                Ok(Some(time)) => warnings.push(format!("; store `{name}` deletes the value at {time}")),
                 Err(fault) => {
-                    warnings.push(format!("; it is unknown whether {label} deletes the value: {fault}"))
+                    warnings
+                        .push(format!("; it is unknown whether store `{name}` deletes the value: {fault}"));
                 }
             }
             Ok::<_, Fault>(())
