@@ -42,8 +42,8 @@ pub(super) static DESCRIPTION: KindDescription = KindDescription {
         CONSUMER_PORT,
         Param::optional(
             "consumer_auth",
-            ParamType::OneOf(&["target", "store", "consumer"]),
-            "where a proxy at `consumer_host` gets passwords; with `store` or `consumer`, a new login is published before the proxy accepts it",
+            ParamType::OneOf(&["target", "store"]),
+            "where a proxy at `consumer_host` gets passwords; with `store`, a new login is tested there after the stores have it",
         ),
         MANAGE_SECOND_USER,
         // Enough to keep a server busy without using up the connections of its other clients.

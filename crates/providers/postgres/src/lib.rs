@@ -22,6 +22,7 @@ mod handshake;
 mod inspection;
 mod label;
 mod logins;
+mod passwordless;
 mod permissions;
 mod pooler;
 mod preflight;

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, future::Future, net::IpAddr, sync::Arc};
 
-use futures::future::{join, join_all};
+use futures::future::{join, join_all, try_join};
 use provider_sdk::{
     ClosedSessions, Effect, Fault, FaultCause, Login, PlaceKind, Probe, RetireRequest, TargetPlace,
     network::{Endpoint, check_reachable},
@@ -14,11 +14,13 @@ use tokio::{
     net::lookup_host,
     time::{Instant, timeout},
 };
+use tokio_postgres::Row;
 use types::observation::{FailureClass, OTHER_NAMES_PLACE};
 
 use crate::PostgresProvider;
 use crate::admin_session::AdminSession;
 use crate::errors;
+use crate::passwordless::{self, PASSWORDLESS_PLACE};
 use crate::rds;
 use crate::renamed;
 use crate::roles;
@@ -30,6 +32,17 @@ use crate::topology::SessionSource;
 const UNDECLARED_STANDBY: &str = "this standby is not listed in `standbys`";
 const UNKNOWN_STANDBYS_PLACE: &str = "undeclared standbys";
 
+/// An SQL array of the addresses of a server's standbys. It skips clients that receive only a backup, the WAL or single
+/// tables, because the primary's roles cannot log in there.
+macro_rules! standby_addresses {
+    () => {
+        "ARRAY(SELECT host(client_addr) FROM pg_stat_replication AS follower \
+            WHERE (state IS NULL OR (state <> 'backup' AND replay_lsn IS NOT NULL)) AND NOT EXISTS \
+                (SELECT FROM pg_replication_slots WHERE active_pid = follower.pid AND slot_type = 'logical'))"
+    };
+}
+pub(crate) use standby_addresses;
+
 /// Standbys that the target does not declare.
 #[derive(Default)]
 pub struct DiscoveredStandbys {
@@ -37,6 +50,9 @@ pub struct DiscoveredStandbys {
     trusted: Vec<PostgresConnector>,
     /// The other standbys, each by its address, its Aurora name or a placeholder.
     untrusted: BTreeSet<String>,
+    /// The inactive replication slots, if there are more than declared standbys that are disconnected. They hold up no
+    /// rotation, because a slot may be abandoned or belong to a backup tool.
+    inactive_slots: Vec<String>,
 }
 
 /// The standbys that a server reports.
@@ -45,26 +61,42 @@ struct ReportedStandbys {
     addresses: Vec<Option<IpAddr>>,
     /// Names of Amazon Aurora readers, which report no address.
     readers: Vec<String>,
+    inactive_slots: Vec<String>,
 }
 
 impl DiscoveredStandbys {
     /// Describes the standbys that go unchecked.
     pub fn describe_unchecked(&self) -> Option<String> {
         let places: Vec<&str> = self.untrusted.iter().map(String::as_str).collect();
-        (!places.is_empty()).then(|| {
+        let connected = (!places.is_empty()).then(|| {
             format!(
                 "some standbys are not listed in `standbys`, so their clients are not seen, and sessions there are not terminated: {}",
                 places.join(", ")
+            )
+        });
+        connected
+            .into_iter()
+            .chain(self.describe_disconnected())
+            .reduce(|first, second| format!("{first}; {second}"))
+    }
+
+    fn describe_disconnected(&self) -> Option<String> {
+        (!self.inactive_slots.is_empty()).then(|| {
+            format!(
+                "a disconnected standby may still accept old logins, because replication slots are inactive (`{}`): list \
+                 it in `standbys`, or drop its slot",
+                self.inactive_slots.join("`, `")
             )
         })
     }
 }
 
 impl PostgresProvider {
-    /// Discovers the standbys of the primary that are not declared.
+    /// Discovers the undeclared standbys of the primary and of the declared standbys.
     pub async fn discover_standbys(&self) -> Result<DiscoveredStandbys, Fault> {
         let topology = self.topology(SessionSource::Cached).await;
-        let reported = query_standbys(&topology.primary()?.session).await?;
+        let mut reported = query_standbys(&topology.primary()?.session).await?;
+        reported.addresses.extend_from_slice(&topology.cascading_addresses);
         Ok(find_undeclared(&topology, reported).await)
     }
 
@@ -177,7 +209,7 @@ impl PostgresProvider {
             join_all(declared.map(|server| async move { (server.place_name(), server.probe(login).await) }))
                 .await;
         let is_down = probes.iter().all(|(_, probe)| matches!(probe, Probe::Unknown(_)));
-        let untested = if is_down { Ok(None) } else { self.probe_undeclared(login, &mut probes).await };
+        let untested = if is_down { Ok(Vec::new()) } else { self.probe_undeclared(login, &mut probes).await };
         if let [(place, _)] = &mut probes[..] {
             // A target with a single place leaves its name empty.
             place.clear();
@@ -197,13 +229,13 @@ impl PostgresProvider {
         probes
     }
 
-    /// Adds the results at undeclared servers to `probes`. Also returns an untestable place if the login may still work
-    /// at unknown standbys or under another role name.
+    /// Adds the results at undeclared servers to `probes`. Also returns an untestable place for each way in which the login
+    /// may still work: at unknown standbys, under another role name, or without a password.
     async fn probe_undeclared(
         &self,
         login: &Login,
         probes: &mut Vec<(String, Probe)>,
-    ) -> Result<Option<(String, Probe)>, Fault> {
+    ) -> Result<Vec<(String, Probe)>, Fault> {
         let topology = self.topology(SessionSource::Cached).await;
         for server in topology.servers() {
             if !probes.iter().any(|(place, _)| *place == server.place_name()) {
@@ -219,10 +251,11 @@ impl PostgresProvider {
             Err(fault) if has_outage => return Err(fault),
             // Logins are also tested at servers that refuse the admin login or have been demoted.
             Err(fault) => {
-                return Ok(Some((UNKNOWN_STANDBYS_PLACE.to_owned(), Probe::Untestable(fault.message))));
+                return Ok(vec![(UNKNOWN_STANDBYS_PLACE.to_owned(), Probe::Untestable(fault.message))]);
             }
         };
         let discovered = self.discover_standbys().await?;
+        let disconnected = discovered.describe_disconnected();
         // An undeclared standby that cannot be reached counts as untestable, so that retirement does not wait for it.
         let trusted_probes = discovered.trusted.iter().map(|server| async move {
             let started = Instant::now();
@@ -244,10 +277,22 @@ impl PostgresProvider {
                 .map(|place| (place, Probe::Untestable(UNDECLARED_STANDBY.to_owned()))),
         );
         if probes.iter().any(|(_, probe)| probe.is_accepted()) {
-            return Ok(None);
+            return Ok(Vec::new());
         }
-        let remains = renamed::describe_remains(&primary.session, &login.principal).await?;
-        Ok(remains.map(|reason| (OTHER_NAMES_PLACE.to_owned(), Probe::Untestable(reason))))
+        let (remains, without_password) = try_join(
+            renamed::describe_remains(&primary.session, &login.principal),
+            passwordless::describe_logins(&primary.session, &login.principal),
+        )
+        .await?;
+        let gaps = [
+            (UNKNOWN_STANDBYS_PLACE, disconnected),
+            (OTHER_NAMES_PLACE, remains),
+            (PASSWORDLESS_PLACE, without_password),
+        ];
+        Ok(gaps
+            .into_iter()
+            .filter_map(|(place, gap)| Some((place.to_owned(), Probe::Untestable(gap?))))
+            .collect())
     }
 
     /// Fails if the sessions of an undeclared standby cannot be read. That is no outage, because the standby is
@@ -287,7 +332,7 @@ impl PostgresProvider {
             places.push(server(name, reason));
         }
         let topology = self.topology(SessionSource::Cached).await;
-        let DiscoveredStandbys { trusted, mut untrusted } = find_undeclared(&topology, reported).await;
+        let DiscoveredStandbys { trusted, mut untrusted, .. } = find_undeclared(&topology, reported).await;
         untrusted.extend(trusted.iter().map(PostgresConnector::place_name));
         untrusted.retain(|name| !places.iter().any(|place| place.name == *name));
         places.extend(untrusted.into_iter().map(|name| server(name, Some(UNDECLARED_STANDBY.to_owned()))));
@@ -325,7 +370,11 @@ async fn find_undeclared(topology: &ServerTopology, reported: ReportedStandbys) 
             add(host, reader);
         }
     }
-    let unmatched = unmatched_addresses(settings, &known[1..], reported.addresses).await;
+    let connected_count = reported.addresses.len();
+    let unmatched =
+        unmatched_addresses(settings, &known[1..], &topology.responding_standbys, reported.addresses).await;
+    let declared_count = topology.responding_standbys.len() + topology.unchecked.len();
+    let disconnected_count = declared_count.saturating_sub(connected_count - unmatched.len());
     // A standby on the primary's host listens on another port, which is unknown, so Revolve cannot log in there.
     let primary_addresses =
         if unmatched.is_empty() { Vec::new() } else { resolve_addresses(&known[0], settings).await };
@@ -333,30 +382,39 @@ async fn find_undeclared(topology: &ServerTopology, reported: ReportedStandbys) 
         let known_as = address.map_or("an address that is not shown".to_owned(), |ip| ip.to_string());
         add(address.filter(|ip| !primary_addresses.contains(ip)).map(|ip| ip.to_string()), known_as);
     }
+    if reported.inactive_slots.len() > disconnected_count {
+        discovered.inactive_slots = reported.inactive_slots;
+    }
     discovered
 }
 
 async fn query_standbys(client: &AdminSession) -> Result<ReportedStandbys, Fault> {
-    // Skips clients that receive only a backup, the WAL or single tables, because the primary's roles cannot log in there.
-    const QUERY: &str = "SELECT ARRAY(SELECT host(client_addr) FROM pg_stat_replication AS follower \
-            WHERE (state IS NULL OR (state <> 'backup' AND replay_lsn IS NOT NULL)) AND NOT EXISTS \
-                (SELECT FROM pg_replication_slots WHERE active_pid = follower.pid AND slot_type = 'logical'))";
+    const QUERY: &str = concat!(
+        "SELECT ",
+        standby_addresses!(),
+        ", ARRAY(SELECT slot_name::text FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT active ORDER BY 1)"
+    );
     let (row, aurora) = join(client.query_one(QUERY, &[]), rds::list_aurora_instances(client)).await;
     let row = row.map_err(|error| errors::classify_read_error(&error))?;
-    let addresses = row.get::<_, Vec<Option<String>>>(0);
-    let addresses = addresses.iter().map(|text| text.as_deref()?.parse().ok()).collect();
     let readers = aurora?.map(|instances| instances.readers).unwrap_or_default();
-    Ok(ReportedStandbys { addresses, readers })
+    Ok(ReportedStandbys { addresses: parse_addresses(&row, 0), readers, inactive_slots: row.get(1) })
+}
+
+/// Reads a column that `standby_addresses!` has produced.
+pub fn parse_addresses(row: &Row, column: usize) -> Vec<Option<IpAddr>> {
+    let addresses: Vec<Option<String>> = row.get(column);
+    addresses.iter().map(|text| text.as_deref()?.parse().ok()).collect()
 }
 
 /// Returns the replication addresses that match no declared standby. NAT may rewrite addresses, so they are assumed to
-/// be the declared standbys unless there are more of them.
+/// be the declared standbys that are `responding`, unless there are more of them.
 async fn unmatched_addresses(
     settings: &PostgresSettings,
     standbys: &[Endpoint],
+    responding: &[Endpoint],
     mut connected: Vec<Option<IpAddr>>,
 ) -> Vec<Option<IpAddr>> {
-    if connected.len() <= standbys.len() {
+    if connected.len() <= responding.len() {
         return Vec::new();
     }
     let mut unmatched_standbys = 0;
@@ -365,7 +423,7 @@ async fn unmatched_addresses(
         match connected.iter().position(|address| address.is_some_and(|address| declared.contains(&address)))
         {
             Some(index) => drop(connected.swap_remove(index)),
-            None => unmatched_standbys += 1,
+            None => unmatched_standbys += usize::from(responding.contains(standby)),
         }
     }
     if connected.len() <= unmatched_standbys { Vec::new() } else { connected }
@@ -399,7 +457,8 @@ mod tests {
             (vec![address(2), address(3), None], vec![None]),
         ] {
             assert_eq!(
-                unmatched_addresses(&settings, &settings.standbys, connected.clone()).await,
+                unmatched_addresses(&settings, &settings.standbys, &settings.standbys, connected.clone())
+                    .await,
                 expected,
                 "{connected:?}"
             );

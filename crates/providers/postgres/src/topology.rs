@@ -1,7 +1,7 @@
 //! Finds the primary among the servers of a target, as libpq does for `target_session_attrs=read-write`. Every step
 //! checks again, because a switchover can happen at any time.
 
-use std::{iter, sync::Arc, time::Duration};
+use std::{iter, net::IpAddr, sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use provider_sdk::{Fault, FaultCause, network::Endpoint};
@@ -12,6 +12,7 @@ use crate::PostgresProvider;
 use crate::admin_session::AdminSession;
 use crate::errors;
 use crate::rds;
+use crate::servers::{parse_addresses, standby_addresses};
 use crate::session::PostgresConnector;
 use crate::session_cache;
 
@@ -30,6 +31,10 @@ pub struct ServerTopology {
     pub others: Vec<(PostgresConnector, Option<Fault>)>,
     /// Describes each declared server that did not report whether it is a primary, although another one did.
     pub unchecked: Vec<String>,
+    /// The servers that have reported that they accept no writes.
+    pub responding_standbys: Vec<Endpoint>,
+    /// The addresses of the standbys that replicate from those servers.
+    pub cascading_addresses: Vec<Option<IpAddr>>,
     /// Undeclared servers that the standbys replicate from.
     upstreams: Vec<Endpoint>,
 }
@@ -63,16 +68,30 @@ struct ServerStatus {
     is_writable: bool,
     started_at: String,
     configuration_age: Span,
+    /// Empty at a primary.
+    cascading_addresses: Vec<Option<IpAddr>>,
 }
 
 impl ServerStatus {
     async fn query(session: AdminSession) -> Result<Self, tokio_postgres::Error> {
-        const QUERY: &str = "SELECT NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'off', \
+        const QUERY: &str = concat!(
+            "SELECT NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'off', \
             extract(epoch FROM pg_postmaster_start_time())::text, \
-            greatest(extract(epoch FROM clock_timestamp() - pg_conf_load_time()) * 1000, 0)::bigint";
+            greatest(extract(epoch FROM clock_timestamp() - pg_conf_load_time()) * 1000, 0)::bigint, \
+            CASE WHEN pg_is_in_recovery() THEN ",
+            standby_addresses!(),
+            " ELSE '{}' END"
+        );
         let row = session.query_one(QUERY, &[]).await?;
         let configuration_age = Span(row.get::<_, i64>(2).unsigned_abs());
-        Ok(Self { session, is_writable: row.get(0), started_at: row.get(1), configuration_age })
+        let cascading_addresses = parse_addresses(&row, 3);
+        Ok(Self {
+            session,
+            is_writable: row.get(0),
+            started_at: row.get(1),
+            configuration_age,
+            cascading_addresses,
+        })
     }
 }
 
@@ -274,7 +293,8 @@ impl PostgresProvider {
         response: ServerStatus,
         has_primary: bool,
     ) {
-        let ServerStatus { session, is_writable, started_at, configuration_age } = response;
+        let ServerStatus { session, is_writable, started_at, configuration_age, cascading_addresses } =
+            response;
         if is_writable && !topology.primaries.iter().any(|primary| primary.started_at == started_at) {
             topology.primaries.push(PrimaryServer {
                 connector: server,
@@ -283,6 +303,10 @@ impl PostgresProvider {
                 configuration_age,
             });
             return;
+        }
+        if !is_writable {
+            topology.responding_standbys.push(server.settings().endpoint());
+            topology.cascading_addresses.extend(cascading_addresses);
         }
         if !has_primary {
             match query_upstream(&session, &server).await {

@@ -6,15 +6,19 @@
 use std::time::Duration;
 
 use provider_sdk::{
-    ExpiringList, Fault, Login, Requirements,
+    ExpiringList, Fault, Login, Probe, Requirements, TEMPORARY_PREFIX,
     network::Endpoint,
     provider::{check_wrong_password_refused, require_accepted},
 };
 use types::time::Span;
 
 use crate::{
-    PostgresProvider, handshake::HashedMethod, preflight::RoleInfo, random_login, session::LoginTest,
-    topology::PrimaryServer,
+    PostgresProvider,
+    handshake::HashedMethod,
+    preflight::RoleInfo,
+    random_login,
+    session::LoginTest,
+    topology::{PrimaryServer, SessionSource},
 };
 
 /// Covers the time between the start of a step and its query at the server.
@@ -59,7 +63,29 @@ impl PostgresProvider {
                 format!("the password of `{name}` was accepted, though it was given no session: {reason}")
             }
         };
+        self.check_temporary_role_needs_password(name).await?;
         Ok(format!("{accepted}; {}", self.test_wrong_password(login, method).await?))
+    }
+
+    /// A temporary role is verified in the target's database, but `pg_hba.conf` may have another rule for that of the
+    /// consumers. The role's expiry would not apply there either, because it is that of its password.
+    async fn check_temporary_role_needs_password(&self, name: &str) -> Result<(), Fault> {
+        let database = &self.connector.settings().consumer_database;
+        if !name.starts_with(TEMPORARY_PREFIX) || *database == self.connector.settings().database {
+            return Ok(());
+        }
+        let topology = self.topology(SessionSource::Cached).await;
+        let server = &topology.primary()?.connector;
+        if server.ask_method(name).await.is_some() {
+            return Ok(());
+        }
+        match server.probe_in_database(&random_login(name), database).await {
+            Probe::Live | Probe::Admitted(_) => Err(Fault::permanent(format!(
+                "the database `{database}` accepts any password for `{name}`: require one in `pg_hba.conf`"
+            ))),
+            Probe::Unknown(fault) if fault.class.is_transient() => Err(fault),
+            Probe::Refused(_) | Probe::Unknown(_) | Probe::Untestable(_) => Ok(()),
+        }
     }
 
     async fn test_wrong_password(

@@ -93,10 +93,17 @@ async fn test_everywhere(
     Ok((verified.note, probes))
 }
 
+/// Records the places that have accepted the login, and names those where it got no session. They do not fail the step,
+/// because a place may be lagging, or closed only to this node.
 fn acceptances(note: String, probes: PlaceProbes) -> StepOutcome {
+    let mut notes = vec![note];
+    for (place, probe) in probes.iter().filter(|(_, probe)| *probe != Probe::Live) {
+        let reason = to_observation(NO_VERSION, place.clone(), probe.clone()).observation.note.describe();
+        notes.push(format!("the test login got no session at {place}: {reason}"));
+    }
     let accepted = probes.into_iter().filter(|(_, probe)| probe.is_accepted());
     let places = accepted.map(|(place, _)| to_observation(NO_VERSION, place, Probe::Live)).collect();
-    StepOutcome::observed(note, places)
+    StepOutcome::observed(notes.join("; "), places)
 }
 
 /// Requires a response from every place of the target. Nothing else waits for a grant to end, so it can keep retrying.

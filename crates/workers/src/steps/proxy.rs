@@ -44,8 +44,9 @@ fn may_have_password_list(task: &StepTask) -> bool {
     task.target.provider == "mysql" && may_have_proxy(task)
 }
 
-/// Whether the candidate is published although the proxy at `place` refuses it. That is so if the proxy learns passwords
-/// from their publication, or if no login works there that applications could keep.
+/// Whether the candidate is published although the proxy at `place` refuses it. That is so only if applications have no
+/// login that they could keep: none works there, or the rotation has already replaced the only password and the proxy learns
+/// the new one from its publication.
 pub(super) async fn may_publish_refused(
     task: &StepTask,
     rotation: &RotationContext,
@@ -56,22 +57,23 @@ pub(super) async fn may_publish_refused(
         return false;
     }
     let Some(current) = &rotation.current else { return true };
-    let source = task.target.params.get("consumer_auth").map(|source| source.trim());
-    learns_after_publication(source, current.number, rotation.has_worked_at(place))
+    let is_declared = task.target.params.contains_key("consumer_auth");
+    let learns_later = learns_after_publication(is_declared, current.number, rotation.has_worked_at(place));
+    (learns_later && !rotation.strategy.has_overlap())
         || matches!(provider.probe_for_consumers(&current.login).await, Some((_, Probe::Refused(_))))
 }
 
-/// Without a declared `source`, an earlier rotation has to show it: the proxy did not know the version in use before its
+/// Unless the proxy's source is declared, an earlier rotation has to show it: the proxy did not know the version in use before its
 /// publication either. The first version shows nothing, because it is entered by hand when the proxy is set up.
-fn learns_after_publication(source: Option<&str>, current: u32, was_known_before: bool) -> bool {
-    source.map_or(current > 1 && !was_known_before, |source| source == "consumer")
+const fn learns_after_publication(is_declared: bool, current: u32, was_known_before: bool) -> bool {
+    !is_declared && current > 1 && !was_known_before
 }
 
 /// Says how to make a proxy accept a new login.
 pub(super) fn advice_for_refusal(task: &StepTask) -> &'static str {
     if may_have_password_list(task) {
-        "if the proxy there gets passwords from a store or a consumer, set the target's `consumer_auth` to `store` or \
-         `consumer`"
+        "if the proxy there has its own password list, update it from a store of the credential, and set \
+         `consumer_auth: store`"
     } else {
         "configure the pooler or proxy there to look passwords up at the target"
     }
@@ -299,18 +301,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_proxy_is_expected_to_learn_a_password_only_if_that_is_declared_or_has_happened() {
-        for (source, current, was_known_before, expected) in [
-            (None, 1, false, false),
-            (None, 2, false, true),
-            (None, 2, true, false),
-            (Some("target"), 2, false, false),
-            // A proxy that reads one of the credential's stores is not tested before the publication.
-            (Some("store"), 2, false, false),
-            (Some("consumer"), 1, true, true),
+    fn a_proxy_is_expected_to_learn_a_password_only_if_that_has_happened() {
+        for (is_declared, current, was_known_before, expected) in [
+            (false, 1, false, false),
+            (false, 2, false, true),
+            (false, 2, true, false),
+            (true, 2, false, false),
         ] {
-            let learns = learns_after_publication(source, current, was_known_before);
-            assert_eq!(learns, expected, "{source:?} {current} {was_known_before}");
+            let learns = learns_after_publication(is_declared, current, was_known_before);
+            assert_eq!(learns, expected, "{is_declared} {current} {was_known_before}");
         }
     }
 }

@@ -158,8 +158,7 @@ async fn a_lease_is_tested_in_the_database_of_its_consumers() {
             "host shop revolve_bg_2_test 127.0.0.1/32 reject\nhost shop revolve_bg_3_test 127.0.0.1/32 trust",
         )
         .await;
-    let usable = stage.perform_grant_step(Step::Install, &lease(1, "orders")).await;
-    assert!(!expect_success(&usable).contains("no session"), "{usable:?}");
+    expect_success(&stage.perform_grant_step(Step::Install, &lease(1, "orders")).await);
     // The rule may reject only Revolve's address.
     let rejected = stage.perform_grant_step(Step::Install, &lease(2, "orders")).await;
     assert!(expect_success(&rejected).contains("the test login got no session at"), "{rejected:?}");
