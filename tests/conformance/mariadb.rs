@@ -1,7 +1,7 @@
 //! Tests against MariaDB: two passwords per user, alternating users, and the problems that can block a rotation.
 
 pub mod may;
-mod proxy;
+mod rotation_steps;
 pub mod second_user;
 mod sweep;
 mod unobserved;

@@ -128,6 +128,8 @@ pub struct ProofContext {
     pub revived: Vec<EndedLogin>,
     /// Nothing shows yet that the application uses what Revolve delivers.
     pub is_switch_in_doubt: bool,
+    /// A node may test the new login while this step runs.
+    pub may_test_new_login: bool,
     /// The rights that were last read from a value of the credential.
     pub recorded_rights: Option<KeyRights>,
     /// A new value with other rights needs a finding before it is published.

@@ -43,6 +43,7 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
         is_switch_in_doubt: state.is_switch_in_doubt(rotation)
             || state.is_searching(rotation)
             || rotation.watch.replica_search.is_running(),
+        may_test_new_login: state.may_test_new_login(rotation),
         stores: None,
         store_change: rotation.readers.store_change.clone(),
         must_confirm_idle,

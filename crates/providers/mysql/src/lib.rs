@@ -99,7 +99,7 @@ impl TargetKind for MySql {
     }
 
     fn key_rules(&self, _: &Target) -> provider_sdk::KeyRules {
-        provider_sdk::KeyRules { ends_many_at_once: true, ..Default::default() }
+        provider_sdk::KeyRules { ends_many_at_once: true, lists_test_logins: true, ..Default::default() }
     }
 
     fn can_list_sessions(&self) -> bool {

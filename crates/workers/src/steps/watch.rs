@@ -27,8 +27,13 @@ pub(super) async fn watch(
     if let Ok(Some(outcome)) = stores {
         return Ok(outcome);
     }
+    let may_see_test = rotation.proof.may_test_new_login && tools.key_rules(&task.target).lists_test_logins;
     let new_use = async {
-        if tools.lists_sessions(&task.target) { find_new_use(rotation, provider).await } else { Ok(None) }
+        if tools.lists_sessions(&task.target) {
+            find_new_use(rotation, provider, may_see_test).await
+        } else {
+            Ok(None)
+        }
     };
     let (old_use, new_use) = join(find_old_use(task, rotation, tools, provider), new_use).await;
     let outcome = old_use?;
@@ -64,10 +69,12 @@ fn wait_for_late_use_reports(rotation: &RotationContext, rules: KeyRules) -> Opt
     wait_for_delay(rotation, delay, "report use of the old value")
 }
 
-/// Looks for sessions of the new version. Returns `None` if the target cannot distinguish them from others.
+/// Looks for sessions of the new version. Returns `None` if the target cannot distinguish them from others. With
+/// `may_see_test`, a session may be Revolve's own test login, and so is no evidence that an application has switched.
 async fn find_new_use(
     rotation: &RotationContext,
     provider: &dyn Provider,
+    may_see_test: bool,
 ) -> Result<Option<(String, VersionObservation)>, Fault> {
     if !rotation.proof.keeps_evidence || rotation.is_reverting {
         return Ok(None);
@@ -92,9 +99,13 @@ async fn find_new_use(
         },
     };
     let (finding, found, note) = match activity {
-        LoginActivity::Active(clients) => (format!("`{name}` is in use"), PlaceStatus::Works, clients),
+        LoginActivity::Active(clients) if !may_see_test => {
+            (format!("`{name}` is in use"), PlaceStatus::Works, clients)
+        }
         LoginActivity::Unsupported => return Ok(None),
-        LoginActivity::Idle => (format!("`{name}` was not seen in use"), PlaceStatus::NotProven, unread),
+        LoginActivity::Active(_) | LoginActivity::Idle => {
+            (format!("`{name}` was not seen in use"), PlaceStatus::NotProven, unread)
+        }
     };
     Ok(Some((
         finding,

@@ -53,9 +53,31 @@ impl State {
         let last = self.login_checks().get(&(credential.clone(), new.number));
         let has_just_passed =
             last.is_some_and(|it| it.found == Liveness::Live && now < it.at.plus(PASSED_TEST_VALIDITY));
-        // A search could mistake the test login for an application.
-        let is_searching = rotation.watch.replica_search.is_running() || self.is_searching(rotation);
-        (!has_just_passed && !is_searching).then_some(new)
+        (!has_just_passed && !self.has_running_search(rotation)).then_some(new)
+    }
+
+    /// Whether the new login may be tested during a check of the target's sessions that starts now.
+    #[must_use]
+    pub fn may_test_new_login(&self, rotation: &Rotation) -> bool {
+        let Some((_, new)) = self.new_login_of(&rotation.credential) else { return false };
+        let subscribers = Vec::from_iter(self.subscribers_of(&rotation.credential));
+        let is_waited_for = subscribers.iter().any(|it| self.has_instance_waiting_for(&it.name, new));
+        if self.has_running_search(rotation) {
+            return is_waited_for && self.failed_test_of(new).is_some();
+        }
+        // After the acknowledgement, an optional instance that never asks for a turn must not hide the others' sessions.
+        let has_outdated_instance =
+            subscribers.iter().flat_map(|it| self.instances_of(&it.name)).any(|(_, row)| {
+                row.follows(&new.credential) && row.versions.get(&new.credential) != Some(&new.number)
+            });
+        is_waited_for
+            || self.awaited_consumers(rotation).next().is_some()
+            || (has_outdated_instance && !rotation.is_acknowledged)
+    }
+
+    /// No turn is preceded by a test during a search, which could mistake the test login for an application.
+    fn has_running_search(&self, rotation: &Rotation) -> bool {
+        rotation.watch.replica_search.is_running() || self.is_searching(rotation)
     }
 
     /// Whether any halted rollout waits for a login check that is due.

@@ -43,6 +43,8 @@ pub struct KeyRules {
     pub has_unique_values: bool,
     /// Names that differ only in case denote the same account.
     pub account_ignores_case: bool,
+    /// The provider cannot tell Revolve's own test logins from the sessions of applications.
+    pub lists_test_logins: bool,
 }
 
 impl KeyRules {

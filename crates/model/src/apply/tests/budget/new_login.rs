@@ -90,6 +90,15 @@ fn the_new_login_is_tested_before_each_turn() {
 }
 
 #[test]
+fn a_check_of_the_sessions_knows_that_the_new_login_may_be_tested() {
+    let may_test = |it: &Rollout| it.machine.state.may_test_new_login(&it.machine.rotation(it.id));
+    let mut rollout = Rollout::rotating(2, &["a", "b"]);
+    assert!(rollout.is_tested_for("a", Span(0)) && may_test(&rollout));
+    rollout.record_test(Liveness::Unknown);
+    assert!(!rollout.may_restart("a") && may_test(&rollout), "the leader repeats the test");
+}
+
+#[test]
 fn the_leader_repeats_a_failed_test_and_its_result_counts_at_every_node() {
     let refusal_pause = caps::REFUSED_LOGIN_CHECK_INTERVAL;
     for (found, early, due) in

@@ -1,4 +1,4 @@
-//! A proxy with its own password list. A second server stands in for it.
+//! Single steps of a rotation between two users.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -17,7 +17,7 @@ use workers::{
 
 use super::{App, SETUP, TIMEOUT, TestTarget, connect, test_target};
 
-pub(super) fn alternating_rotation() -> RotationContext {
+fn alternating_rotation() -> RotationContext {
     RotationContext {
         credential: "orders-db".parse().unwrap(),
         strategy: Strategy::AlternatingUsers { usernames: ["app_a".into(), "app_b".into()] },
@@ -45,13 +45,13 @@ pub(super) fn alternating_rotation() -> RotationContext {
     }
 }
 
-pub(super) async fn install(subject: &TestTarget<'_>, number: u32, user: &str) -> OpenedVersion {
+async fn install(subject: &TestTarget<'_>, number: u32, user: &str) -> OpenedVersion {
     let login = Login::new(user, SecretString::from(format!("password-{number}")));
     connect(subject).install(&InstallRequest::initial(&login)).await.unwrap();
     OpenedVersion { number, login }
 }
 
-pub(super) async fn perform(subject: &TestTarget<'_>, step: Step, rotation: &RotationContext) -> StepOutcome {
+async fn perform(subject: &TestTarget<'_>, step: Step, rotation: &RotationContext) -> StepOutcome {
     let task = StepTask {
         step,
         subject: StepSubject::Rotation(rotation.clone()),
@@ -63,6 +63,7 @@ pub(super) async fn perform(subject: &TestTarget<'_>, step: Step, rotation: &Rot
     workers::perform_step(task, Arc::new(RealTools::default()), TIMEOUT).await
 }
 
+/// A second server stands in for a proxy with its own password list.
 #[tokio::test]
 async fn a_login_is_not_published_while_only_the_old_one_works_at_the_proxy() {
     let (server, proxy) = tokio::join!(MySql::mariadb(&[]), MySql::mariadb(&[]));
@@ -82,4 +83,21 @@ async fn a_login_is_not_published_while_only_the_old_one_works_at_the_proxy() {
     install(&password_list, 3, "app_b").await;
     let accepted = perform(&subject, Step::Verify, &rotation).await;
     assert!(matches!(accepted, StepOutcome::Observed { .. }), "{accepted:?}");
+}
+
+#[tokio::test]
+async fn a_session_is_no_evidence_of_a_switch_while_it_may_be_a_test_login() {
+    let server = MySql::mariadb(&[]).await;
+    server.run(SETUP).await;
+    let (mut rotation, application) = (alternating_rotation(), App(&server));
+    let subject = test_target(&server, rotation.strategy.clone(), &application);
+    let (old, new) = (install(&subject, 2, "app_a").await, install(&subject, 3, "app_b").await);
+    let _session = server.open("app_b", new.login.password()).await.unwrap();
+    (rotation.retiring, rotation.survivor) = (vec![old], Some(new));
+    rotation.proof.keeps_evidence = true;
+    for (may_be_tested, expected) in [(true, "`app_b` was not seen in use"), (false, "`app_b` is in use")] {
+        rotation.proof.may_test_new_login = may_be_tested;
+        let outcome = perform(&subject, Step::Watch, &rotation).await;
+        assert!(outcome.to_string().contains(expected), "{outcome:?}");
+    }
 }
