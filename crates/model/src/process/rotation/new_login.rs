@@ -60,7 +60,12 @@ impl State {
     #[must_use]
     pub fn may_test_new_login(&self, rotation: &Rotation) -> bool {
         let Some((_, new)) = self.new_login_of(&rotation.credential) else { return false };
-        let subscribers = Vec::from_iter(self.subscribers_of(&rotation.credential));
+        let Some(credential) = self.credentials().get(&rotation.credential) else { return false };
+        let subscribers = Vec::from_iter(
+            self.consumers()
+                .values()
+                .filter(|it| it.subscription.covers_credential(&credential.name, &credential.target)),
+        );
         let is_waited_for = subscribers.iter().any(|it| self.has_instance_waiting_for(&it.name, new));
         if self.has_running_search(rotation) {
             return is_waited_for && self.failed_test_of(new).is_some();
