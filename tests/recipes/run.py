@@ -108,8 +108,7 @@ def check_conformance(trial: Trial) -> None:
     arguments = [f"--account={account}" for account in trial.service.accounts]
     first_value, keys = trial.service.first_value, trial.recipe.get("keys", {})
     if not first_value and (trial.is_generated or keys.get("keepsLast") or keys.get("replacesInPlace")):
-        key = trial.service.create_existing_key()
-        assert key, "the test replaces the account's only value, so the mock needs `create_existing_key`"
+        key = trial.service.create_existing_key() or trial.service.keys_of(trial.service.accounts[0])[0]
         first_value = key.secret
     if first_value:
         arguments += ["--value-file", trial.write_file("first-value", first_value)]

@@ -74,17 +74,19 @@ struct ServerStatus {
 
 impl ServerStatus {
     async fn query(session: AdminSession) -> Result<Self, tokio_postgres::Error> {
-        const QUERY: &str = concat!(
-            "SELECT NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'off', \
+        const QUERY: &str = "SELECT NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'off', \
             extract(epoch FROM pg_postmaster_start_time())::text, \
-            greatest(extract(epoch FROM clock_timestamp() - pg_conf_load_time()) * 1000, 0)::bigint, \
-            CASE WHEN pg_is_in_recovery() THEN ",
-            standby_addresses!(),
-            " ELSE '{}' END"
-        );
+            greatest(extract(epoch FROM clock_timestamp() - pg_conf_load_time()) * 1000, 0)::bigint, pg_is_in_recovery()";
+        // A separate query, so that changes at the primary do not depend on the right to read these views.
+        const CASCADING: &str = concat!("SELECT ", standby_addresses!());
         let row = session.query_one(QUERY, &[]).await?;
         let configuration_age = Span(row.get::<_, i64>(2).unsigned_abs());
-        let cascading_addresses = parse_addresses(&row, 3);
+        let is_standby: bool = row.get(3);
+        let cascading_addresses = if is_standby {
+            parse_addresses(&session.query_one(CASCADING, &[]).await?, 0)
+        } else {
+            Vec::new()
+        };
         Ok(Self {
             session,
             is_writable: row.get(0),

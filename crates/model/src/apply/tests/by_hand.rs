@@ -4,9 +4,10 @@ use super::findings::findings_of;
 use super::machine::{Machine, adopt, consumer, credential, identity, schedule, sealed, target};
 use crate::{
     command::{
-        AbortRotation, AnnounceNode, ConfirmStep, PutConsumer, PutCredential, PutTarget, RaiseLevel,
-        ReportReachable,
+        AbortRotation, AcknowledgeEvents, AnnounceNode, ConfirmStep, ConsumerAck, PutConsumer, PutCredential,
+        PutTarget, RaiseLevel, Receipt, ReportReachable,
     },
+    evidence::AckBasis,
     finding::Kind,
     level::Level,
     name::{NodeId, RotationId},
@@ -88,6 +89,22 @@ fn a_person_checks_the_gate_before_disabling_the_old_value() {
     let (mut machine, id) = published_to_gate();
     finish_overlap(&mut machine, id);
     assert_instruction(&machine, "check that requests through gate `edge` succeed");
+}
+
+#[test]
+fn a_manual_rotation_can_be_aborted_after_an_acknowledgement_without_a_test() {
+    let (mut machine, id) = published_to_gate();
+    machine.deliver("edge");
+    let revision = machine.rotation(id).published_revision.unwrap();
+    let ack = ConsumerAck {
+        basis: AckBasis::ProcessAlive,
+        consumer: "edge".parse().unwrap(),
+        receipt: Receipt::Enforced,
+        ranges: vec![(revision, revision)],
+    };
+    machine.ok_by("edge", AcknowledgeEvents { acks: vec![ack], instances: Vec::new() });
+    assert_instruction(&machine, "check that requests through gate `edge` succeed");
+    machine.ok(AbortRotation { id, reason: "mistyped".into() });
 }
 
 #[test]

@@ -226,9 +226,10 @@ impl State {
             .is_some_and(|credential| credential.strategy.has_overlap())
     }
 
-    /// A manual target cannot be queried, so a person would have to confirm the watch as well as the retirement.
+    /// A manual target cannot be queried, so a person would have to confirm the watch as well as the retirement. The
+    /// watch stays if nothing has tested the new value, because a rotation cannot be aborted after it.
     fn skips_manual_watch(&self, rotation: &Rotation) -> bool {
-        if self.level() < Level::SIXTH {
+        if self.level() < Level::SIXTH || self.is_switch_in_doubt(rotation) {
             return false;
         }
         self.target_of_job(Job::Rotation(rotation.id)).is_some_and(|target| target.is_manual())
