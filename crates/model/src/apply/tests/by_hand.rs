@@ -4,10 +4,9 @@ use super::findings::findings_of;
 use super::machine::{Machine, adopt, consumer, credential, identity, schedule, sealed, target};
 use crate::{
     command::{
-        AbortRotation, AcknowledgeEvents, AnnounceNode, ConfirmStep, ConsumerAck, PutConsumer, PutCredential,
-        PutTarget, RaiseLevel, Receipt, ReportReachable,
+        AbortRotation, AnnounceNode, ConfirmStep, PutConsumer, PutCredential, PutTarget, RaiseLevel,
+        ReportReachable,
     },
-    evidence::AckBasis,
     finding::Kind,
     level::Level,
     name::{NodeId, RotationId},
@@ -89,37 +88,6 @@ fn a_person_checks_the_gate_before_disabling_the_old_value() {
     let (mut machine, id) = published_to_gate();
     finish_overlap(&mut machine, id);
     assert_instruction(&machine, "check that requests through gate `edge` succeed");
-}
-
-#[test]
-fn a_manual_rotation_can_be_aborted_after_an_acknowledgement_without_a_test() {
-    let (mut machine, id) = published_to_gate();
-    machine.deliver("edge");
-    let revision = machine.rotation(id).published_revision.unwrap();
-    let ack = ConsumerAck {
-        basis: AckBasis::ProcessAlive,
-        consumer: "edge".parse().unwrap(),
-        receipt: Receipt::Enforced,
-        ranges: vec![(revision, revision)],
-    };
-    machine.ok_by("edge", AcknowledgeEvents { acks: vec![ack], instances: Vec::new() });
-    assert_instruction(&machine, "check that requests through gate `edge` succeed");
-    machine.ok(AbortRotation { id, reason: "mistyped".into() });
-}
-
-#[test]
-fn one_confirmation_retires_the_old_value_after_the_consumers_have_switched() {
-    let mut machine = manual_machine();
-    machine.ok(consumer("edge", true));
-    let id = machine.trigger();
-    let reserved = StepOutcome::Reserved { principal: "shop".into(), foreign_keys: Vec::new() };
-    machine.attempt(Job::Rotation(id), Step::Prepare, reserved);
-    machine.ok(confirm(id, Some("key-2")));
-    machine.perform(id, &[Step::Publish]);
-    machine.deliver("edge");
-    machine.enforce("edge", machine.rotation(id).published_revision.unwrap());
-    machine.ok(confirm(id, None));
-    assert_eq!(machine.stage(id), RotationStage::Settled);
 }
 
 #[test]

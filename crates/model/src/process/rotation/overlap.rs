@@ -147,8 +147,7 @@ impl State {
         }
         let is_used = !rotation.used_by.is_empty() || self.awaits_first_use(rotation);
         let may_end_early = missing.is_empty() && !is_timed && !is_expired;
-        let needs_watch = is_used || !self.skips_manual_watch(rotation);
-        if may_end_early && needs_watch && self.can_detect_old_version_use(rotation) {
+        if may_end_early && self.can_detect_old_version_use(rotation) {
             return self.start_watching_old_version(id);
         }
         let is_use_seen = rotation.watch.is_active && is_used;
@@ -224,15 +223,6 @@ impl State {
         self.credentials()
             .get(&rotation.credential)
             .is_some_and(|credential| credential.strategy.has_overlap())
-    }
-
-    /// A manual target cannot be queried, so a person would have to confirm the watch as well as the retirement. The
-    /// watch stays if nothing has tested the new value, because a rotation cannot be aborted after it.
-    fn skips_manual_watch(&self, rotation: &Rotation) -> bool {
-        if self.level() < Level::SIXTH || self.is_switch_in_doubt(rotation) {
-            return false;
-        }
-        self.target_of_job(Job::Rotation(rotation.id)).is_some_and(|target| target.is_manual())
     }
 
     /// Starts querying the target for users of the old version, once every required consumer has acknowledged.
