@@ -137,7 +137,7 @@ async fn tokens_expire_and_no_grant_begins_while_the_time_of_the_state_is_ahead_
         ttl_ms: 2_000,
         ..Default::default()
     };
-    let holder = stage.cluster.client(stage.client.create_token(request).await.unwrap().token.into());
+    let holder = stage.cluster.client(stage.client.issue_token(request).await.unwrap().token.into());
     eventually("the token to expire", WITHIN, async || {
         let response = holder.get_cluster(v1::GetClusterRequest {}).await.map(drop);
         let is_refused = matches!(response, Err(revolve_client::Error::Unauthenticated(_)));

@@ -12,13 +12,13 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(300);
 #[tokio::test]
 async fn scim2_tester_passes_every_check() {
     let cluster = start_at_level_4().await;
-    let request = v1::IssueTokenRequest {
+    let request = api::v1::IssueTokenRequest {
         name: "directory".into(),
         role: "operator".into(),
         environments: vec!["scim".into()],
         ..Default::default()
     };
-    let token = cluster.admin().issue_token(request).await.unwrap().token;
+    let token = cluster.admin().create_token(request).await.unwrap().token;
     let url = format!("http://{}/v1/scim", cluster.client_address(cluster.leader().await));
     let mut command = Command::new(surroundings::scim_python());
     command.args(["-c", CHECK_SCRIPT, &url]).env("SCIM_TOKEN", &token).kill_on_drop(true);

@@ -156,6 +156,11 @@ fn enums_with_content_keep_their_numbers() {
         SecretLocation::SigningKey(1),
         SecretLocation::SignIn(name("s")),
     ]);
+}
+
+#[test]
+fn enums_of_schedules_feeds_and_grants_keep_their_numbers() {
+    let user = || "u".to_owned();
     assert_numbered(&StreamStatus::ALL);
     assert_numbered(&[
         DeferredBy::Window,
