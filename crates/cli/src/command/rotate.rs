@@ -437,8 +437,7 @@ fn describe_outcome(rotation: &v1::Rotation, credential: &v1::Credential) -> (St
         }
         "drain" if rotation.used_by.is_empty() => (describe_overlap(rotation), ExitKind::Done),
         "drain" if rotation.switch_unconfirmed || is_new_login_seen.is_some() => {
-            let exit = if rotation.switch_unconfirmed { ExitKind::Attention } else { ExitKind::Done };
-            (describe_old_login_use(rotation, is_new_login_seen), exit)
+            (describe_old_login_use(rotation, is_new_login_seen), ExitKind::Attention)
         }
         "drain" => (
             format!(

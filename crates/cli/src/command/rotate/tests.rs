@@ -74,8 +74,9 @@ fn a_waiting_rotation_says_only_what_was_seen() {
             evidence: vec![v1::TestResult { result: result.into(), ..Default::default() }],
             ..Default::default()
         };
-        let (sentence, _) = describe_outcome(&rotation, &v1::Credential::default());
+        let (sentence, exit) = describe_outcome(&rotation, &v1::Credential::default());
         assert!(sentence.contains(expected) && sentence.contains("(psql)"), "{sentence}");
+        assert!(matches!(exit, ExitKind::Attention), "{sentence}");
     }
 }
 
