@@ -258,6 +258,11 @@ pub(crate) fn stage_instead_of_install(state: &mut State, rotation: &mut Rotatio
     state.discard_restored_candidate(rotation)
 }
 
+/// Starts disabling a credential's idle user. Returns `false` if a rotation or an application may need it.
+pub(crate) fn disable_idle_user(state: &mut State, credential: &CredentialName, user: &str) -> bool {
+    state.disable_idle_user(credential, user)
+}
+
 /// Binds `principal` to the account with which a person signs in, or refuses.
 pub(crate) fn bind_account(
     state: &mut State,
@@ -322,6 +327,11 @@ pub(crate) fn session_addresses<'a, 'u>(
 ) -> BTreeSet<&'a str> {
     let accounts = users.into_iter().filter_map(|user| state.accounts().get(&(target.clone(), user.clone())));
     accounts.flat_map(|account| &account.clients).map(String::as_str).collect()
+}
+
+/// Whether the checks of the target have covered this user, and never saw a session of it.
+pub(crate) fn was_never_connected(state: &State, target: &TargetName, user: &str) -> bool {
+    state.accounts().get(&(target.clone(), user.to_owned())).is_some_and(|account| account.clients.is_empty())
 }
 
 pub(crate) fn findings(search: FindingSearch<'_>, kind: Kind) -> impl Iterator<Item = Finding> {

@@ -188,8 +188,7 @@ impl State {
     /// Whether the surveys have covered this user of a credential, and never saw a session of it.
     fn was_never_used(&self, grant: &Grant, login: &str) -> bool {
         let credential = self.managing_credential(grant, login).and_then(|name| self.credentials().get(name));
-        let account = credential.and_then(|it| self.accounts().get(&(it.target.clone(), login.to_owned())));
-        account.is_some_and(|account| account.clients.is_empty())
+        credential.is_some_and(|it| hooks::was_never_connected(self, &it.target, login))
     }
 
     /// Disables the users of credentials that have no value to test, and whose passwords may have been changed. A user that
@@ -213,7 +212,7 @@ impl State {
                 continue;
             }
             let is_unused = grant.history.as_ref().is_some_and(|it| it.unused_logins.contains(login));
-            if (is_changed || is_unused) && self.disable_idle_user(&name, login) {
+            if (is_changed || is_unused) && hooks::disable_idle_user(self, &name, login) {
                 disabled.push(note!(IdleUserDisabled, login, name));
             } else {
                 leftovers.push(note!(IdlePasswordMayBeSet, login, name));
