@@ -181,13 +181,7 @@ impl Postgres {
         command.arg("-D").arg(self.data()).args(["-p", &self.port().to_string()]);
         command.args(["-c", &format!("listen_addresses={}", self.address.ip())]);
         command.args(["-c", "unix_socket_directories="]);
-        let for_tests = [
-            "fsync=off",
-            "full_page_writes=off",
-            "log_connections=on",
-            "log_disconnections=on",
-            "log_statement=all",
-        ];
+        let for_tests = ["fsync=off", "log_connections=on", "log_disconnections=on", "log_statement=all"];
         if !self.is_durable {
             command.args(for_tests.into_iter().flat_map(|setting| ["-c", setting]));
         }

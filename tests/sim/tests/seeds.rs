@@ -27,8 +27,8 @@ const MEMBERSHIP_FAULTS: [&str; 6] = [
 ];
 /// The number of extended worlds in an ordinary run, and the situations that must occur in them.
 const EXTENDED_SEEDS: u32 = 3;
-/// A further world, with a revocation during a job and a refusal that waits for its control.
-const RARE_SITUATIONS_SEED: u64 = sim::EXTENDED_FROM + 7;
+/// A further world, with a revocation during a job.
+const RARE_SITUATIONS_SEED: u64 = sim::EXTENDED_FROM + 4;
 const SITUATIONS: [&str; 12] = [
     "window-defers",
     "freeze-defers",

@@ -35,8 +35,8 @@ pub struct Service {
 struct State {
     /// The password of each user, or `None` if the user is locked.
     users: BTreeMap<String, Option<String>>,
-    /// Account and token by id.
-    keys: BTreeMap<u64, (String, String)>,
+    /// Account, token and name by id.
+    keys: BTreeMap<u64, (String, String, Value)>,
     /// The user of each session, by session id.
     sessions: BTreeMap<u64, String>,
     is_reliable: bool,
@@ -226,7 +226,7 @@ impl State {
 
     fn is_valid_login(&self, login: &str) -> bool {
         if let Some(token) = login.strip_prefix("Bearer ") {
-            return self.keys.values().any(|(_, known)| known == token);
+            return self.keys.values().any(|(_, known, _)| known == token);
         }
         let login = login.strip_prefix("Basic ").and_then(|login| BASE64_STANDARD.decode(login).ok());
         let login = login.and_then(|login| String::from_utf8(login).ok()).unwrap_or_default();
@@ -261,19 +261,21 @@ impl State {
             ("POST", ["accounts", account, "keys"]) => {
                 let id = self.next_id();
                 let token = format!("token-{id}-of-a-key");
-                self.keys.insert(id, ((*account).to_owned(), token.clone()));
+                self.keys.insert(id, ((*account).to_owned(), token.clone(), request.body["name"].clone()));
                 (201, json!({ "data": { "id": id, "token": token } }))
             }
             ("GET", ["accounts", _, "keys"]) => {
                 let page: usize = request.query.trim_start_matches("page=").parse().unwrap();
                 // List the keys of all accounts, so that the declaration's filter has to select the right ones.
                 let items = self.keys.iter().skip((page - 1) * PAGE_SIZE).take(PAGE_SIZE);
-                let items = items.map(|(id, (owner, _))| json!({ "id": id, "owner": { "name": owner } }));
+                let items = items.map(
+                    |(id, (owner, _, name))| json!({ "id": id, "name": name, "owner": { "name": owner } }),
+                );
                 (200, json!({ "data": items.collect::<Vec<_>>() }))
             }
             ("DELETE", ["accounts", account, "keys", id]) => {
                 let id = id.parse().unwrap();
-                match self.keys.get(&id).is_some_and(|(owner, _)| owner == account) {
+                match self.keys.get(&id).is_some_and(|(owner, ..)| owner == account) {
                     true => (self.keys.remove(&id).map_or(404, |_| 204), Value::Null),
                     false => (404, json!({ "message": "there is no such key" })),
                 }

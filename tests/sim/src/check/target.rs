@@ -69,9 +69,10 @@ fn is_allowed_in_step(step: Step, request: &TargetRequest) -> bool {
                     | Step::Retire
             )
         }
-        // `Publish` adds the key at a host that has come back since `Install`.
+        // `Publish` and `Sever` add the key at a host that has come back since `Install`.
         TargetRequest::Install { user, .. } => {
-            matches!(step, Step::Install | Step::Rollback) || step == Step::Publish && user.ends_with(HOSTS)
+            matches!(step, Step::Install | Step::Rollback)
+                || matches!(step, Step::Publish | Step::Sever) && user.ends_with(HOSTS)
         }
         TargetRequest::Retire { .. } | TargetRequest::Disable { .. } => {
             matches!(step, Step::Retire | Step::Rollback)

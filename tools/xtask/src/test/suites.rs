@@ -78,7 +78,7 @@ pub const SUITES: &[Suite] = &[
         &[&[Tool::Releases], tools::XZ, tools::FAKETIME, tools::POSTGRES, tools::AGE, tools::PYTHON, tools::GENERATORS],
         "Data, rolling upgrades, scripts and APIs of every earlier release").core(),
     Suite::new(SCALE, &[], &[], "The unit tests that take long: more simulated worlds, and 100,000 credentials"),
-    Suite::new("cluster", E2E, &[], "Agents, membership, restarts, TLS, backup and restore").core(),
+    Suite::new("cluster", E2E, &[tools::FAKETIME], "Agents, membership, restarts, TLS, backup and restore").core(),
     Suite::new("durability", E2E, &[tools::IPROUTE], "Power cuts, and linearizability under node and network faults").core(),
     Suite::new("generic-targets", CONFORMANCE, &[], "The `demo`, `exec` and `http` kinds").core(),
     Suite::new("recipes", CONFORMANCE, &[tools::RECIPE_MOCKS], "The recipes for hosted services, against mocks").core(),

@@ -300,7 +300,7 @@ fn a_user_that_is_enabled_again_loses_its_proof_and_is_ended_again() {
 }
 
 #[test]
-fn a_closed_leak_is_reopened_until_its_revived_login_has_ended_again() {
+fn a_closed_leak_is_reopened_until_a_person_has_checked_its_revived_login() {
     let mut machine = rotated_once();
     machine.ok(incident::report(LeakSubject::Version(name("orders-db"), 1), None));
     let state_of = |machine: &Machine| {
@@ -312,6 +312,9 @@ fn a_closed_leak_is_reopened_until_its_revived_login_has_ended_again() {
     assert_eq!(state_of(&machine), LeakState::Responding);
     let again = machine.credential().rotation.unwrap();
     machine.run(again);
+    assert_eq!(state_of(&machine), LeakState::Open, "the erased value cannot be tested");
+    let id = machine.state.findings().values().find(|it| it.kind == Kind::EndOutstanding).unwrap().id;
+    machine.ok(crate::command::CloseFinding { id, reason: "the user is disabled".into() });
     assert_eq!(state_of(&machine), LeakState::Closed);
 }
 

@@ -166,6 +166,7 @@ fn a_credential_that_a_gate_has_read_is_not_released_under_any_subscription() {
             reader: Some(name("edge")),
             address: String::new(),
         });
+        assert_eq!(machine.state.readers_of(&machine.credential()).len(), 1, "by target: {is_by_target}");
         machine.refused(Code::InUse, release());
         edge.subscription.all = false;
         edge.subscription.targets.clear();
