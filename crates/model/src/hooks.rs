@@ -58,6 +58,7 @@ pub(crate) enum CoreEvent<'a> {
         actor: &'a str,
     },
     TargetRemoved(&'a TargetName),
+    StoreAdded(&'a CredentialName),
     /// The row is written, and its consumers are not yet updated.
     CredentialWritten(&'a PutCredential),
     CredentialDeclared {
@@ -130,11 +131,8 @@ pub(crate) fn announce(state: &mut State, event: CoreEvent<'_>) {
         CoreEvent::IdentityRemoved(identity) => after_identity_removed(state, identity),
         CoreEvent::AuthenticationNarrowed { identity, actor } => state.end_gate_sessions_of(identity, actor),
         CoreEvent::TargetRemoved(target) => state.remove_accounts(target),
-        CoreEvent::CredentialWritten(put) => {
-            state.inherit_reads(put);
-            // A consumer whose selector starts to match gets a snapshot instead.
-            state.announce_adoption(put);
-        }
+        CoreEvent::StoreAdded(credential) => state.request_store_repair(credential),
+        CoreEvent::CredentialWritten(put) => after_credential_written(state, put),
         CoreEvent::CredentialDeclared { put, controls_changed } => {
             after_credential_declared(state, put, controls_changed)
         }
@@ -210,6 +208,12 @@ fn after_identity_removed(state: &mut State, identity: &IdentityName) {
     state.close_approvals(Some(identity));
     state.prune_usage_sums(identity);
     state.remove_callers_of(identity);
+}
+
+fn after_credential_written(state: &mut State, put: &PutCredential) {
+    state.inherit_reads(put);
+    // A consumer whose selector starts to match gets a snapshot instead.
+    state.announce_adoption(put);
 }
 
 fn after_credential_declared(state: &mut State, put: &PutCredential, controls_changed: bool) {

@@ -263,7 +263,7 @@ impl Apply for PutCredential {
             state.rebuild_untried_endings();
         }
         if has_new_store {
-            state.request_store_repair(&self.name);
+            hooks::announce(state, CoreEvent::StoreAdded(&self.name));
         }
         hooks::announce(state, CoreEvent::CredentialWritten(self));
 

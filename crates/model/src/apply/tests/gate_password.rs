@@ -158,6 +158,9 @@ fn a_credential_that_a_gate_has_read_is_not_released_under_any_subscription() {
         if is_by_target {
             edge.subscription.all = false;
             edge.subscription.targets.insert(machine.credential().target);
+            // A subscription by target covers only the credentials of the consumer's own team.
+            edge.owner
+                .clone_from(&machine.state.identities().get(&machine.credential().identity).unwrap().owner);
             machine.ok(edge.clone());
         }
         machine.ok(crate::command::RecordSecretRead {

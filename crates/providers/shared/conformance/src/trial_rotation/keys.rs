@@ -164,16 +164,11 @@ impl TrialRotation<'_> {
 
     /// Issues a key under a new version number, which `version` then has, as if it had never been deleted.
     pub(super) async fn issue_stand_in(&mut self, version: &mut OpenedVersion) -> Result<(), CheckError> {
-        let (number, provider) = (self.next_version, self.suite.provider(self.suite.access.as_ref())?);
-        self.next_version += 1;
-        let name = self.request_name(number);
-        let request = IssueRequest { idempotency_key: &name, ..self.issue_request() };
-        let login = provider.issuer().issue_key(&request).await?.login;
-        self.secrets.push(login.material.clone());
-        self.issued_ids.push(login.principal.clone());
+        let candidate = self.prepare().await?;
+        let issued = Box::pin(self.install(candidate)).await?;
         let evidence = self.evidence.get(&version.number).cloned().unwrap_or_default();
-        self.evidence.insert(number, evidence);
-        *version = OpenedVersion { number, login };
+        self.evidence.insert(issued.number, evidence);
+        *version = issued;
         Ok(())
     }
 
