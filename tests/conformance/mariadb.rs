@@ -373,6 +373,45 @@ mod suite_topologies {
         println!("{}", server.run("SHOW GLOBAL STATUS LIKE 'Aborted_connects'").await);
         assert!(matches!(provider.probe(&login("app", "wrong")).await, Probe::Refused(_)));
     }
+
+    /// Without repeats, each count would be about six. One refusal is tolerated, because two in a row are possible.
+    #[tokio::test]
+    async fn ed25519_logins_of_the_admin_of_an_adoption_and_at_a_proxy_are_repeated() {
+        let server = MySql::mariadb(&["--plugin-load-add=auth_ed25519"]).await;
+        server.run(SETUP).await;
+        for user in ["app", "revolve"] {
+            let with = "IDENTIFIED VIA ed25519 USING PASSWORD('administrator')";
+            server.run(&format!("ALTER USER {user}@'%' {with} ACCOUNT UNLOCK")).await;
+        }
+        let application = App(&server);
+        let mut subject = test_target(&server, overlapping(), &application);
+        subject.params.insert("consumer_host", "localhost".to_owned());
+        let provider = connect(&subject);
+        subject.params.insert("admin_user", "app".to_owned());
+        let (adoption, app) = (connect(&subject), login("app", "administrator"));
+        let mut refusals = [0; 3];
+        for _ in 0..1_500 {
+            refusals[0] += u32::from(provider.inspector().hidden_sessions().await.is_err());
+            refusals[1] += u32::from(adoption.probe(&app).await != Probe::Live);
+            refusals[2] += u32::from(provider.probe_for_consumers(&app).await.unwrap().1 != Probe::Live);
+        }
+        assert!(refusals.iter().all(|count| *count <= 1), "{refusals:?}");
+    }
+
+    #[tokio::test]
+    async fn a_wrong_admin_password_is_repeated_only_once() {
+        let server = MySql::mariadb(&["--max-password-errors=4"]).await;
+        server.run(SETUP).await;
+        server.run("ALTER USER app@'%' IDENTIFIED BY 'right' ACCOUNT UNLOCK").await;
+        let application = App(&server);
+        let mut subject = test_target(&server, overlapping(), &application);
+        subject.params.insert("admin_user", "app".to_owned());
+        let provider = connect(&subject);
+        for _ in 0..2 {
+            assert!(provider.inspector().hidden_sessions().await.is_err());
+        }
+        assert_eq!(provider.probe(&login("app", "right")).await, Probe::Live, "the account is not blocked");
+    }
 }
 
 /// On Amazon RDS, no user may kill other users' sessions directly. A stored procedure does it instead.

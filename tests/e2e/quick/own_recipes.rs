@@ -131,12 +131,28 @@ async fn target_test_chooses_the_strategy_and_can_start_from_an_existing_key() {
     let target =
         json!({ "apiVersion": "revolve/v1", "kind": "Target", "metadata": { "name": "acme" }, "spec": spec });
     user.write("target.yaml", &target.to_string());
-    user.check(
-        "target test --recipes recipes -f target.yaml --account shop --value-file first.key --yes",
-        0,
-        &["passed", "kind acme-key, accounts: 1"],
-    );
+    let test = "target test --recipes recipes -f target.yaml --account shop";
+    assert!(!user.check(test, 64, &["needs confirmation"]).contains("replacing"));
+    let test = format!("{test} --value-file first.key");
+    user.check(&test, 64, &["replacing the current key or password of `shop` at"]);
+    user.check(&format!("{test} --yes"), 0, &["passed", "kind acme-key, accounts: 1"]);
     assert!(user.keys.lock().unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn target_test_names_both_accounts_whose_only_value_it_replaces() {
+    let user = Workspace::start().await;
+    let params = json!({ "url": user.url, "client_id": "revolve" });
+    let access = json!({ "client_secret": { "file": "first.key" } });
+    let spec = json!({ "provider": "auth0-client-secret", "params": params, "access": access });
+    let target =
+        json!({ "apiVersion": "revolve/v1", "kind": "Target", "metadata": { "name": "auth" }, "spec": spec });
+    user.write("target.yaml", &target.to_string());
+    user.check(
+        "target test -f target.yaml --account one --account two --value-file first.key",
+        64,
+        &["replacing the current key or password of `one` and `two` at"],
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -47,6 +47,11 @@ async fn the_access_request_is_the_only_warning_of_a_new_demo() {
     assert_eq!(kinds, ["grant-waiting"], "{findings}");
     let schedule = read("schedule get demo-reports -o json");
     assert_eq!(schedule["spec"]["policy"]["ackWithin"], "1d", "the waiting consumer is not overdue soon");
+    let is_connected = async || {
+        read("credential get demo -o json")["status"]["health"].as_str().unwrap() != "not-connected"
+            && read("consumer get demo-app -o json")["status"]["health"].as_str().unwrap() == "up-to-date"
+    };
+    eventually("the demo's application to be shown as connected", WITHIN, is_connected).await;
 }
 
 #[tokio::test]
