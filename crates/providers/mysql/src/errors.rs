@@ -123,6 +123,10 @@ pub fn with_warnings(fault: Fault, warnings: &[(String, u16, String)]) -> Fault 
     }
 }
 
+pub fn is_access_denied(error: &Error) -> bool {
+    server_code(error).is_some_and(|code| ACCESS_DENIED.contains(&code))
+}
+
 pub const fn server_code(error: &Error) -> Option<u16> {
     if let Error::Server(server_error) = error { Some(server_error.code) } else { None }
 }

@@ -57,7 +57,7 @@ impl Topology for MySqlProvider {
         } else if !is_local && network.is_private() && !network.tls.is_enabled() {
             Probe::Untestable("the password would be sent to another host without TLS".into())
         } else {
-            self.connector.probe(proxy, login).await
+            self.probe_with_repeats(proxy, login).await
         };
         Some((proxy.to_string(), probe))
     }
@@ -137,18 +137,7 @@ impl MySqlProvider {
     /// Attempts a login at one server. If the server requests a plugin that the client does not support, compares the
     /// password with the stored hashes instead. MySQL also requests such plugins for unknown user names.
     async fn try_login(&self, server: &Endpoint, login: &Login) -> Probe {
-        let mut probe = self.connector.probe(server, login).await;
-        for _ in 0..MAX_REPEATED_LOGINS {
-            if !matches!(probe, Probe::Refused(_)) {
-                break;
-            }
-            match self.may_be_refused_by_chance(server, login).await {
-                Ok(true) => probe = self.connector.probe(server, login).await,
-                Ok(false) => break,
-                Err(fault) if self.lacks_admin_login(login, &fault) => break,
-                Err(fault) => return Probe::Unknown(fault),
-            }
-        }
+        let probe = self.probe_with_repeats(server, login).await;
         if !matches!(probe, Probe::Untestable(_)) {
             return probe;
         }
@@ -157,9 +146,37 @@ impl MySqlProvider {
             .map_or_else(Probe::Unknown, |reported| reported.unwrap_or(probe))
     }
 
+    /// Attempts a login at a server or the proxy, and repeats it if it may have been refused by chance.
+    async fn probe_with_repeats(&self, endpoint: &Endpoint, login: &Login) -> Probe {
+        let is_admin_login =
+            login.principal == self.admin.principal && login.password() == self.admin.password();
+        let mut repeats_left = if is_admin_login { 1 } else { MAX_REPEATED_LOGINS };
+        loop {
+            let probe = self.connector.probe(endpoint, login).await;
+            if repeats_left == 0 || !matches!(probe, Probe::Refused(_)) {
+                return probe;
+            }
+            repeats_left -= 1;
+            // Reading the account would take another login with the same password.
+            if is_admin_login {
+                continue;
+            }
+            match self.may_be_refused_by_chance(endpoint, login).await {
+                Ok(true) => {}
+                Ok(false) => return probe,
+                Err(fault) if !self.lacks_admin_login(login, &fault) => return Probe::Unknown(fault),
+                // The password under test may have replaced the admin's.
+                Err(fault) if fault.class == FailureClass::WrongCredential => repeats_left = 0,
+                Err(_) => return probe,
+            }
+        }
+    }
+
     /// The client library drops a final zero byte from the server's challenge, so one in 256 logins with the right
     /// password fails if the challenge is binary. Other refusals are not repeated, because they count towards a lockout.
-    async fn may_be_refused_by_chance(&self, server: &Endpoint, login: &Login) -> Result<bool, Fault> {
+    async fn may_be_refused_by_chance(&self, endpoint: &Endpoint, login: &Login) -> Result<bool, Fault> {
+        let is_proxy = self.connector.settings().network.separate_consumer_endpoint() == Some(endpoint);
+        let server = if is_proxy { self.connect_to_writer().await?.0 } else { endpoint };
         let Some(account) = self.read_declared_account(server, login).await? else { return Ok(false) };
         let mut methods = account.methods.iter().filter(|method| method.has_binary_challenge());
         Ok(!account.is_locked && methods.any(|method| method.accepts(login.password()) == Some(true)))

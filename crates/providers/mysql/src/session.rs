@@ -1,6 +1,13 @@
 //! MySQL connections. Each operation opens and closes its own.
 
-use std::{fmt, future::Future, io, time::Duration};
+use std::{
+    collections::BTreeSet,
+    fmt,
+    future::Future,
+    io,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
 use mysql_async::{
     Conn, Error, IoError, Opts, OptsBuilder, Params, SslOpts,
@@ -18,11 +25,17 @@ use crate::tls::ssl_options;
 const MAX_PACKET_BYTES: usize = 4 * 1024 * 1024;
 const IDLE_TIMEOUT_SECONDS: usize = 60 * 60;
 
+/// The admin accounts, as `user@server`, that have refused a password and then accepted it. A connector lives too briefly
+/// to find that out, so the process remembers it.
+static REFUSING_BY_CHANCE: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+
 /// Opens sessions at the servers of one target.
 pub struct MySqlConnector {
     settings: MySqlSettings,
     tls: Option<SslOpts>,
     has_certificate: bool,
+    /// The admin accounts, as `user@server`, whose last login was refused although it was repeated.
+    refused_admins: Mutex<BTreeSet<String>>,
 }
 
 impl MySqlConnector {
@@ -31,7 +44,7 @@ impl MySqlConnector {
         let certificate = ClientCertificate::from_access(access)?;
         let has_certificate = certificate.is_some();
         let tls = ssl_options(&settings.network.tls, certificate.as_ref())?;
-        Ok(Self { settings, tls, has_certificate })
+        Ok(Self { settings, tls, has_certificate, refused_admins: Mutex::default() })
     }
 
     pub const fn has_certificate(&self) -> bool {
@@ -49,7 +62,7 @@ impl MySqlConnector {
 
     pub async fn open_admin_session(&self, server: &Endpoint, admin: &Login) -> Result<MySqlSession, Fault> {
         let with_server = |fault: Fault| fault.with_context(&server.to_string());
-        let opened = self.open(server, admin, None).await;
+        let opened = self.log_in_as_admin(server, admin).await;
         let mut session = opened
             .map_err(|error| with_server(errors::classify_admin_login_error(&error, &admin.principal)))?;
         // Force backslash escapes and bound lock waits.
@@ -57,6 +70,38 @@ impl MySqlConnector {
         let setup = format!("SET SESSION sql_mode = '', lock_wait_timeout = {seconds}");
         session.execute(&setup).await.map_err(|error| with_server(errors::classify_read_error(&error)))?;
         Ok(session)
+    }
+
+    /// The client library drops a final zero byte from the server's challenge, so `ed25519` and `parsec` refuse one in 256
+    /// logins with the right password. A refusal does not name the plugin and counts towards a lockout, so the login is
+    /// repeated only once, or twice if a repeat has helped before.
+    async fn log_in_as_admin(&self, server: &Endpoint, admin: &Login) -> Result<MySqlSession, Error> {
+        let account = format!("{}@{server}", admin.principal);
+        let max_repeats: u8 = if lock(&self.refused_admins).contains(&account) {
+            0
+        } else if lock(&REFUSING_BY_CHANCE).contains(&account) {
+            2
+        } else {
+            1
+        };
+        let mut repeats = 0;
+        loop {
+            match self.open(server, admin, None).await {
+                Ok(session) => {
+                    lock(&self.refused_admins).remove(&account);
+                    if repeats > 0 {
+                        lock(&REFUSING_BY_CHANCE).insert(account);
+                    }
+                    return Ok(session);
+                }
+                Err(error) if !errors::is_access_denied(&error) => return Err(error),
+                Err(_) if repeats < max_repeats => repeats += 1,
+                Err(error) => {
+                    lock(&self.refused_admins).insert(account);
+                    return Err(error);
+                }
+            }
+        }
     }
 
     /// Logs in and runs a query: a proxy may accept a login that the server refuses.
@@ -147,6 +192,10 @@ impl Drop for MySqlSession {
             runtime.spawn(async { drop(conn.disconnect().await) });
         }
     }
+}
+
+fn lock(accounts: &Mutex<BTreeSet<String>>) -> MutexGuard<'_, BTreeSet<String>> {
+    accounts.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 async fn with_timeout<T>(limit: Duration, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
