@@ -6,7 +6,7 @@ use api::v1::resource::Kind as Wire;
 use clap::builder::NonEmptyStringValueParser;
 use model::{command::PutTarget, resource::target::Target};
 use provider_conformance::{CheckReport, CheckVerdict, ConformanceSuite};
-use provider_sdk::{Material, NodeSettings, secret::PASSWORD};
+use provider_sdk::{Material, NodeSettings, ValueOrigin, secret::PASSWORD};
 use secrecy::SecretString;
 use workers::RealTools;
 
@@ -62,11 +62,14 @@ pub async fn run(app: &App, args: TargetTestArgs) -> CommandResult {
         let message = format!("a `{}` token rotates itself, so the test needs a first one", target.provider);
         return Err(CommandError::usage(message, "create a token for the test, and add `--value-file FILE`"));
     }
-    let question = format!(
-        "rotating and then disabling the logins of `{}` at target `{}`",
-        strategy.usernames().join("` and `"),
-        target.name
-    );
+    let rules = kind.key_rules(&target);
+    let replaces_any_value = rules.replaces_in_place
+        || rules.keeps_last
+        || kind.capabilities(&target).origin == ValueOrigin::Generated;
+    // Elsewhere, an existing key stops the test, unless it is the one in `--value-file`.
+    let replaced_count =
+        if replaces_any_value { args.accounts.len() } else { usize::from(first_value.is_some()) };
+    let question = describe_test(&target, &args.accounts, &args.accounts[..replaced_count]);
     confirm(&app.output, args.yes, &question, target.name.as_str())?;
     let suite = ConformanceSuite {
         target,
@@ -93,6 +96,18 @@ pub async fn run(app: &App, args: TargetTestArgs) -> CommandResult {
     }
     let failed = |report: &CheckReport| matches!(report.verdict, CheckVerdict::Failed(_));
     Ok(if reports.iter().any(failed) { ExitKind::Attention } else { ExitKind::Done })
+}
+
+/// What the user confirms. `replaced` are the accounts that lose the value which they have now.
+fn describe_test(target: &Target, accounts: &[String], replaced: &[String]) -> String {
+    let (name, accounts) = (&target.name, accounts.join("` and `"));
+    if replaced.is_empty() {
+        return format!("rotating and then disabling the logins of `{accounts}` at target `{name}`");
+    }
+    let replaced = replaced.join("` and `");
+    format!(
+        "replacing the current key or password of `{replaced}` at target `{name}`, and then disabling the logins of `{accounts}`"
+    )
 }
 
 /// Loads the file's only target and the secrets that it refers to.

@@ -8,6 +8,9 @@ use tokio::sync::mpsc;
 
 use super::target::DemoSession;
 
+/// The same in every run, so that a cluster whose data was kept does not wait for the previous run's instance.
+const INSTANCE: &str = "demo-app-1";
+
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ConsumerAction {
     /// The consumer logged in with a version and acknowledged it.
@@ -31,7 +34,7 @@ impl std::fmt::Display for ConsumerAction {
 }
 
 pub async fn run(client: Client, port: u16, actions: mpsc::Sender<ConsumerAction>) {
-    let mut feed = client.subscribe(SubscribeOptions::default());
+    let mut feed = client.subscribe_as(INSTANCE, SubscribeOptions::default());
     let mut session = None;
     loop {
         let update = match feed.next().await {
@@ -48,7 +51,7 @@ pub async fn run(client: Client, port: u16, actions: mpsc::Sender<ConsumerAction
             Ok(action) => (ReceiptStage::Enforced, action),
             Err(error) => (ReceiptStage::Failed, Some(ConsumerAction::Failed(format!("{error:#}")))),
         };
-        let acknowledged = client.acknowledge(stage, [event.revision..=event.revision], "").await;
+        let acknowledged = feed.acknowledge(stage, [event.revision..=event.revision]).await;
         let action = match acknowledged {
             Ok(_) => action,
             Err(error) => Some(ConsumerAction::Failed(error.to_string())),

@@ -19,6 +19,7 @@ use model::{
     refusal::Code,
     resource::{
         credential::{Credential, KeyTimes, ManagedSystem, NO_SCHEDULE_WARNING, Strategy, Version},
+        schedule::OverlapEndAction,
         target::{SecretPolicy, Target},
     },
     sealed::{Ciphertext, associated},
@@ -499,13 +500,16 @@ fn no_consumer_warning(state: &State, put: &PutSchedule) -> Option<String> {
     let has_optional_consumer = state.consumers().values().any(|it| state.is_readable_by(credential, it));
     let (consumer, nobody) =
         if has_optional_consumer { ("required consumer", "waited for") } else { ("consumer", "notified") };
+    let is_kept_while_used =
+        state.level() >= Level::SIXTH && put.policy.on_overlap_end == OverlapEndAction::Hold;
+    let extension = if is_kept_while_used { ", and longer while the target shows it in use" } else { "" };
     Some(match credential.strategy {
         Strategy::SingleUser { .. } => format!(
             "`{}` has one user and no {consumer}: the old password stops working with each rotation, and nobody is {nobody}",
             credential.name
         ),
         Strategy::AlternatingUsers { .. } | Strategy::Overlapping { .. } => format!(
-            "`{}` has no {consumer}: after each rotation the old login works for {} more, or until the next one",
+            "`{}` has no {consumer}: after each rotation the old login works for {} more, or until the next one{extension}",
             credential.name, put.policy.overlap_max
         ),
     })
