@@ -51,7 +51,8 @@ pub async fn run(client: Client, port: u16, actions: mpsc::Sender<ConsumerAction
             Ok(action) => (ReceiptStage::Enforced, action),
             Err(error) => (ReceiptStage::Failed, Some(ConsumerAction::Failed(format!("{error:#}")))),
         };
-        let acknowledged = feed.acknowledge(stage, [event.revision..=event.revision]).await;
+        let acknowledged =
+            client.acknowledge_as(INSTANCE, stage, [event.revision..=event.revision], "").await;
         let action = match acknowledged {
             Ok(_) => action,
             Err(error) => Some(ConsumerAction::Failed(error.to_string())),

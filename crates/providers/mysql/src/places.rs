@@ -163,11 +163,10 @@ impl MySqlProvider {
             }
             match self.may_be_refused_by_chance(endpoint, login).await {
                 Ok(true) => {}
-                Ok(false) => return probe,
                 Err(fault) if !self.lacks_admin_login(login, &fault) => return Probe::Unknown(fault),
                 // The password under test may have replaced the admin's.
                 Err(fault) if fault.class == FailureClass::WrongCredential => repeats_left = 0,
-                Err(_) => return probe,
+                Ok(false) | Err(_) => return probe,
             }
         }
     }
