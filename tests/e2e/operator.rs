@@ -4,6 +4,7 @@
 mod delivery;
 mod fields;
 mod other_tools;
+mod overlap;
 mod users;
 mod world;
 
@@ -24,6 +25,11 @@ async fn the_operator_is_safe_for_existing_applications() {
         Box::pin(other_tools::an_overwritten_key_is_repaired_three_times(&world)),
         Box::pin(other_tools::a_pod_that_started_with_a_wrong_value_is_replaced(&world)),
         Box::pin(other_tools::pods_are_evicted_if_an_owner_undoes_the_restart(&world)),
+    );
+    tokio::join!(
+        Box::pin(overlap::a_failure_after_the_acknowledgement_keeps_the_old_login(&world)),
+        Box::pin(delivery::pods_are_not_trusted_after_an_immutable_secret_is_recreated(&world)),
+        Box::pin(other_tools::a_missing_probe_and_the_keys_of_a_deleted_secret_are_named(&world)),
     );
     delivery::the_only_password_waits_for_a_killed_operator(&mut world).await;
 }

@@ -20,6 +20,25 @@ pub async fn an_immutable_secret_holds_up_the_only_password(world: &World) {
     assert_eq!(app.findings().await, [""; 0]);
 }
 
+pub async fn pods_are_not_trusted_after_an_immutable_secret_is_recreated(world: &World) {
+    let app = world.app("cached", 2).await;
+    app.create_secret(&json!({ "immutable": true }));
+    app.deploy("orders", &json!({})).await;
+    app.bind(&json!({}));
+    app.wait_for_binding("a Secret with a new name").await;
+    app.delete("secrets/db");
+    app.create_secret(&json!({}));
+    app.wait_for_binding("Stalled SecretCached").await;
+    let rotation = app.start_rotation().await;
+    app.replace_pod("orders", 1, 2).await;
+    app.wait_for_finding(&["rollout-halted", "was immutable"]).await;
+    assert!(app.has_first_login().await);
+
+    app.delete("deployments/orders");
+    app.delete("pods/orders-2");
+    app.wait_for_rotation(&rotation, |it| it.stage == "settled").await;
+}
+
 pub async fn a_forced_rotation_that_locks_pods_out_is_critical(world: &World) {
     let app = world.app("forced", 1).await;
     app.create_secret(&json!({}));

@@ -66,6 +66,18 @@ pub async fn a_pod_that_started_with_a_wrong_value_is_replaced(world: &World) {
     assert!(app.has_first_login().await);
 }
 
+pub async fn a_missing_probe_and_the_keys_of_a_deleted_secret_are_named(world: &World) {
+    let app = world.app("deleted", 2).await;
+    app.create_secret(&json!({}));
+    app.deploy("orders", &json!({})).await;
+    app.bind(&json!({}));
+    app.wait_for_binding("Deployment/orders has no readiness probe").await;
+    app.delete("secrets/db");
+    wait_for("the Event", async || app.get("events").to_string().contains("without its other keys: `root`"))
+        .await;
+    assert_eq!(app.secret("password"), FIRST_PASSWORD);
+}
+
 pub async fn pods_are_evicted_if_an_owner_undoes_the_restart(world: &World) {
     let app = world.app("owned", 2).await;
     app.create_secret(&json!({}));

@@ -1,0 +1,108 @@
+//! A binding that has acknowledged keeps the old login working if its pods lose the new one during the overlap.
+
+use chrono::{SecondsFormat, Utc};
+use serde_json::json;
+
+use super::world::{App, FIRST_PASSWORD, World, next_second, wait_for};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mishap {
+    SecretReverted,
+    PodsCrash,
+    PodsUnready,
+}
+
+pub async fn a_failure_after_the_acknowledgement_keeps_the_old_login(world: &World) {
+    for (name, slow_name, mishap) in [
+        ("reverted", "reverted-slow", Mishap::SecretReverted),
+        ("crashing", "crashing-slow", Mishap::PodsCrash),
+        ("unwell", "unwell-slow", Mishap::PodsUnready),
+    ] {
+        let (app, slow) = (world.app(name, 2).await, world.namespace(slow_name, name));
+        let rotation = acknowledge_before(&app, &slow, mishap).await;
+        let consumer = format!("kubernetes.{name}.db");
+        let cause = cause(&app, mishap).await;
+        app.wait_for_binding(cause).await;
+        app.wait_for_rotation(&rotation, |it| it.waiting_for.contains(&consumer)).await;
+        slow.delete("deployments/posts");
+        slow.delete("pods/posts-1");
+        app.wait_for_rotation(&rotation, |it| it.waiting_for == [consumer.as_str()]).await;
+        wait_for("the finding", async || {
+            app.findings().await.iter().any(|it| it.contains("rollout-halted") && it.contains(cause))
+        })
+        .await;
+        assert!(app.has_first_login().await, "{name}");
+
+        resolve(&app, &slow, mishap).await;
+        app.wait_for_rotation(&rotation, |it| it.stage == "settled").await;
+        assert!(!app.has_first_login().await, "{name}");
+    }
+}
+
+/// Starts a rotation that `app` acknowledges, and that a paused workload of `slow` keeps open.
+async fn acknowledge_before(app: &App<'_>, slow: &App<'_>, mishap: Mishap) -> String {
+    app.create_secret(&json!({}));
+    app.deploy("orders", &json!({})).await;
+    app.bind(&json!({ "writeSecret": mishap != Mishap::SecretReverted }));
+    app.wait_for_binding("have version 1").await;
+    slow.bind(&json!({ "credential": app.name }));
+    slow.wait_for_binding("have version 1").await;
+    slow.deploy("posts", &json!({ "spec": { "paused": true } })).await;
+    let rotation = app.start_rotation().await;
+    slow.wait_for_binding("it is paused").await;
+    if mishap == Mishap::SecretReverted {
+        sync(app, &slow.secret("username"), &slow.secret("password")).await;
+    }
+    app.replace_pod("orders", 1, 2).await;
+    let slow_consumer = format!("kubernetes.{}.db", slow.name);
+    app.wait_for_rotation(&rotation, |it| it.waiting_for == [slow_consumer.as_str()]).await;
+    rotation
+}
+
+/// Returns what the binding should report.
+async fn cause(app: &App<'_>, mishap: Mishap) -> &'static str {
+    let now = Utc::now().to_rfc3339_opts(SecondsFormat::Secs, true);
+    let mut status = app.get("pods/orders-2")["status"].take();
+    status["conditions"] = json!([{ "type": "Ready", "status": "False", "lastTransitionTime": now }]);
+    status["containerStatuses"][0]["ready"] = false.into();
+    match mishap {
+        Mishap::SecretReverted => {
+            sync(app, &format!("{}_a", app.name), FIRST_PASSWORD).await;
+            app.replace_pod("orders", 2, 2).await;
+            "no longer holds version 2"
+        }
+        Mishap::PodsCrash => {
+            let run = json!({ "exitCode": 1, "startedAt": now, "finishedAt": now });
+            status["containerStatuses"][0]["state"] = json!({ "terminated": run });
+            app.patch_as("kubelet", "pods/orders-2/status", &json!({ "status": status }));
+            "exited with code 1"
+        }
+        Mishap::PodsUnready => {
+            app.patch_as("kubelet", "pods/orders-2/status", &json!({ "status": status }));
+            "no pod is ready any more"
+        }
+    }
+}
+
+async fn resolve(app: &App<'_>, slow: &App<'_>, mishap: Mishap) {
+    match mishap {
+        Mishap::SecretReverted => {
+            sync(app, &slow.secret("username"), &slow.secret("password")).await;
+            app.wait_for_binding("the previous value is still in 1 of 1 pods").await;
+            assert!(app.has_first_login().await, "the pod still has it");
+            app.replace_pod("orders", 3, 2).await;
+        }
+        // One working pod is enough.
+        Mishap::PodsCrash => app.add_replica("orders", 3).await,
+        Mishap::PodsUnready => {
+            app.patch_as("kubectl", "deployments/orders", &json!({ "spec": { "replicas": 0 } }));
+        }
+    }
+}
+
+/// Writes the Secret as another tool.
+async fn sync(app: &App<'_>, username: &str, password: &str) {
+    let data = json!({ "username": username, "password": password });
+    app.patch_as("sync", "secrets/db", &json!({ "stringData": data }));
+    next_second().await;
+}
