@@ -38,6 +38,8 @@ pub struct BoundCredential {
     pub consumer: Consumer,
     /// Whether a rotation without an overlap has begun, and may be waiting for a trial delivery.
     pub is_about_to_change: bool,
+    /// Whether a rotation has replaced a version that still works, and that a failure would keep from being retired.
+    pub may_keep_old_login: bool,
     /// Whether the consumer has just been declared, so that Revolve has no report of it.
     pub is_new: bool,
     generation: u64,
@@ -52,9 +54,20 @@ pub struct ConsumerSession {
     /// The `credential-staged` events among them.
     staged: Vec<u64>,
     reported_failure: Option<String>,
+    acknowledgement: PastAcknowledgement,
     /// Whether Revolve has recorded that the binding has no problem.
     has_reported_success: bool,
     value: Option<CachedValue>,
+}
+
+/// What Revolve was last told about the events that are already enforced.
+#[derive(Default, PartialEq, Eq)]
+enum PastAcknowledgement {
+    /// An earlier process may have withdrawn it.
+    #[default]
+    Unknown,
+    Valid,
+    Withdrawn(String),
 }
 
 struct CachedValue {
@@ -86,15 +99,26 @@ impl BoundCredential {
             Some(consumer) if is_up_to_date(&consumer) => consumer,
             _ => declare_consumer(context, binding, &credential, wanted).await?,
         };
-        let mut bound = Self { credential, consumer, is_about_to_change: false, is_new, generation };
-        if !bound.has_overlap() && !bound.credential.rotation.is_empty() {
+        let mut bound = Self {
+            credential,
+            consumer,
+            is_about_to_change: false,
+            may_keep_old_login: false,
+            is_new,
+            generation,
+        };
+        let has_old_login = bound.previous_version().is_some();
+        if (has_old_login || !bound.has_overlap()) && !bound.credential.rotation.is_empty() {
             let request = GetRotationRequest { id: bound.credential.rotation.clone() };
             let rotation = context.revolve().get_rotation(request).await?.rotation.unwrap_or_default();
             let is_postponed = rotation.deferred_until_ms > 0 || rotation.job_wait_until_ms > 0;
-            bound.is_about_to_change = matches!(rotation.stage.as_str(), "prepare" | "install")
+            // The replacement of a revoked or leaked value waits for no trial delivery, and for no recovery.
+            let is_urgent = matches!(rotation.cause.as_str(), "revoked" | "leak");
+            bound.may_keep_old_login = has_old_login && !is_urgent;
+            bound.is_about_to_change = !bound.has_overlap()
+                && matches!(rotation.stage.as_str(), "prepare" | "install")
                 && (!is_postponed || !rotation.waiting_for_delivery.is_empty())
-                // The replacement of a revoked or leaked value waits for no trial delivery.
-                && !matches!(rotation.cause.as_str(), "revoked" | "leak");
+                && !is_urgent;
         }
         Ok(bound)
     }
@@ -311,6 +335,53 @@ impl ConsumerSession {
             self.reported_failure = Some(detail);
         }
         Ok(())
+    }
+
+    pub const fn has_withdrawn(&self) -> bool {
+        matches!(self.acknowledgement, PastAcknowledgement::Withdrawn(_))
+    }
+
+    /// Reports a failure on the events that are already enforced. Revolve applies it only to the one that announced a
+    /// rotation that is still in its overlap, and halts that rotation.
+    pub async fn withdraw_acknowledgement(
+        &mut self,
+        bound: &BoundCredential,
+        detail: &str,
+    ) -> Result<(), Error> {
+        let withdrawn = PastAcknowledgement::Withdrawn(single_line(detail));
+        if self.acknowledgement != withdrawn {
+            self.repeat_receipt(bound, ReceiptStage::Failed, &single_line(detail)).await?;
+            self.acknowledgement = withdrawn;
+        }
+        Ok(())
+    }
+
+    /// Lets a rotation continue after [`Self::withdraw_acknowledgement`].
+    pub async fn renew_acknowledgement(&mut self, bound: &BoundCredential) -> Result<(), Error> {
+        let is_unknown = self.acknowledgement == PastAcknowledgement::Unknown;
+        if self.has_withdrawn() || is_unknown && !bound.credential.rotation.is_empty() {
+            self.repeat_receipt(bound, ReceiptStage::Enforced, "").await?;
+        }
+        self.acknowledgement = PastAcknowledgement::Valid;
+        Ok(())
+    }
+
+    async fn repeat_receipt(
+        &self,
+        bound: &BoundCredential,
+        stage: ReceiptStage,
+        detail: &str,
+    ) -> Result<(), Error> {
+        let last = bound.consumer.enforced_up_to;
+        let Some(client) = &self.client else { return Ok(()) };
+        if last == 0 {
+            return Ok(());
+        }
+        match client.acknowledge(stage, [1..=last], detail).await {
+            // The only event is older than the consumer, which therefore has acknowledged nothing.
+            Err(Error::Refused(refusal)) if refusal.code == "not_subscribed" => Ok(()),
+            result => result.map(drop),
+        }
     }
 
     /// Reports whether a new value would arrive. Returns false if the cluster is too old to record that.

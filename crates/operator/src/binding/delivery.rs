@@ -1,5 +1,5 @@
 //! Reports whether a binding can deliver a new value, so that a broken one is a finding and holds up a rotation
-//! without an overlap.
+//! without an overlap. During an overlap, a binding also withdraws an acknowledgement that no longer holds.
 
 use super::{
     consumer::{BoundCredential, CREDENTIAL_NOT_FOUND, NO_VALID_VERSION, find_consumer, remove_consumer},
@@ -47,6 +47,7 @@ impl BindingPass<'_> {
         bound: &BoundCredential,
         outcome: &Result<RolloutState, ReconcileError>,
     ) -> Result<(), ReconcileError> {
+        self.review_acknowledgement(bound, outcome).await?;
         let problem = match outcome {
             Ok(RolloutState::Failed(message)) => Some(message.clone()),
             Ok(RolloutState::Progressing(message))
@@ -82,6 +83,36 @@ impl BindingPass<'_> {
             self.set_job(bound, if has_pods { Some(job) } else { None }).await?;
         }
         Ok(())
+    }
+
+    /// An acknowledgement holds only while each pass would give it again.
+    async fn review_acknowledgement(
+        &mut self,
+        bound: &BoundCredential,
+        outcome: &Result<RolloutState, ReconcileError>,
+    ) -> Result<(), revolve_client::Error> {
+        let session = &mut self.memory.session;
+        if self.has_switched {
+            return session.renew_acknowledgement(bound).await;
+        }
+        let has_acknowledged =
+            self.status.version == Some(bound.credential.current_version) && !session.has_pending_events();
+        if !bound.may_keep_old_login || !has_acknowledged {
+            return Ok(());
+        }
+        let cause = match outcome {
+            Ok(RolloutState::Complete) => return Ok(()),
+            Ok(
+                RolloutState::WaitingForJob(text)
+                | RolloutState::Progressing(text)
+                | RolloutState::Failed(text),
+            ) => text.clone(),
+            Err(error) if error.reason() == NO_VALID_VERSION => return Ok(()),
+            Err(error) if error.is_transient() && self.memory.failures < MAX_SILENT_FAILURES => return Ok(()),
+            Err(error) => error.to_string(),
+        };
+        let detail = format!("in namespace `{}`, {cause}", self.binding.namespace_name());
+        session.withdraw_acknowledgement(bound, &detail).await
     }
 
     /// When a namespace loses its access, its pods keep the last value. Rotations wait for them until an admin decides.

@@ -8,6 +8,7 @@ mod index;
 mod keys;
 mod preview;
 mod reconcile;
+mod recreation;
 mod references;
 mod repair;
 mod report;
@@ -156,6 +157,7 @@ impl BindingController {
             status,
             has_locked_out_pods: false,
             has_tried_delivery: false,
+            has_switched: false,
         };
         let outcome = pass.run().await;
         let failures = memory.failures;

@@ -26,6 +26,7 @@ impl BindingPass<'_> {
         let request = GetSecretRequest { credential: credential.name.clone() };
         let value = CredentialValue::new(&credential.name, self.context.revolve().get_secret(request).await?);
         let secret = self.read_secret(&value).await?;
+        self.remember_secret(&secret);
         let (all_users, keys) = (self.all_users(), secret.bound_keys());
         let users = all_users.clone().of_keys(&keys);
         let rollout = self.rollout(&value, revision_after_write(&secret))?;
@@ -42,6 +43,7 @@ impl BindingPass<'_> {
         }
         let checks = [
             secret.check_other_writers(|_| false, &self.other_field_managers()),
+            self.check_kubelet_cache(&secret),
             self.check_unbound_keys(&value, &secret),
             self.check_username_is_read(&credential, &value, &secret),
             self.check_shadowed_keys(&credential, &value).await,

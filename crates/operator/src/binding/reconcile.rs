@@ -11,6 +11,7 @@ use super::{
     freshness::PodValue,
     history::values_digest,
     index::SecretUserIndex,
+    recreation::ForeignKeys,
     repair::SecretWrites,
     report::describe_preview,
     restart::{RestartAttempts, Restarter},
@@ -34,6 +35,7 @@ pub struct BindingMemory {
     arrival: Option<(String, SecretRevision)>,
     pub session: ConsumerSession,
     pub writes: SecretWrites,
+    pub foreign_keys: ForeignKeys,
     restarts: RestartAttempts,
     /// Whether the previous pass read the Secret, so that no change of it has gone unseen.
     has_read_secret: bool,
@@ -55,6 +57,8 @@ pub struct BindingPass<'a> {
     pub has_locked_out_pods: bool,
     /// Whether the pass came far enough to try the next delivery.
     pub has_tried_delivery: bool,
+    /// Whether the pass has found that every workload works with the current value.
+    pub has_switched: bool,
 }
 
 impl<'a> BindingPass<'a> {
@@ -64,8 +68,10 @@ impl<'a> BindingPass<'a> {
             (self.binding, Api::namespaced(self.context.kube.clone(), self.binding.namespace_name()));
         if binding.is_dry_run() {
             let preview = self.preview().await;
-            let conditions =
-                preview.as_ref().map_or_else(|error| self.describe_error(error), describe_preview);
+            let conditions = match &preview {
+                Ok(preview) => describe_preview(preview, &self.describe_warning()),
+                Err(error) => self.describe_error(error),
+            };
             self.status.preview = preview.as_ref().ok().cloned();
             self.update_status(&api, conditions).await?;
             return preview.map(|_| Some(RolloutState::Complete));
@@ -134,6 +140,7 @@ impl<'a> BindingPass<'a> {
             self.status.values_digest = Some(digest.clone());
         }
         self.status.observe_secret(&secret, digest, is_continuous || is_legacy_status, Timestamp::now());
+        self.remember_secret(&secret);
         self.memory.has_read_secret = true;
         self.memory.arrival.take_if(|(arrived, _)| arrived != digest || !is_continuous || !secret.is_right());
         let is_previous_valid = match value.ring() {
@@ -157,6 +164,10 @@ impl<'a> BindingPass<'a> {
         if !is_old_login_dead && !may_drop_ring_key {
             self.check_removed_keys(&secret)?;
         }
+        if !has_events && !secret.is_external && self.memory.foreign_keys.may_return() {
+            let name = self.binding.secret_name();
+            return Ok(RolloutState::Progressing(format!("Secret `{name}` has been deleted")));
+        }
         let lacks_current_key = lacks_key(self.binding, value);
         if !lacks_current_key || secret.exists() {
             self.write_secret(&mut secret, digest).await?;
@@ -169,28 +180,43 @@ impl<'a> BindingPass<'a> {
         if !secret.is_right() {
             return Ok(self.wait_for_other_tool(value.version, digest, has_events && !is_previous_valid));
         }
-        self.status.keys = self.keys_in_use(value, &secret);
+        self.switch_workloads(bound, value, &secret, digest, is_old_login_dead).await
+    }
+
+    /// The part of a pass that follows once the Secret holds the current value.
+    async fn switch_workloads(
+        &mut self,
+        bound: &BoundCredential,
+        value: &CredentialValue,
+        secret: &BoundSecret<'_>,
+        digest: &str,
+        is_old_login_dead: bool,
+    ) -> Result<RolloutState, ReconcileError> {
+        self.status.keys = self.keys_in_use(value, secret);
         // Another writer's change of other keys moves the time, which must not start the rollout again.
         let revision = secret.revision_of(&secret.keys())?;
-        let arrival = self.memory.arrival.get_or_insert_with(|| (digest.clone(), revision.clone())).1.clone();
+        let arrival =
+            self.memory.arrival.get_or_insert_with(|| (digest.to_owned(), revision.clone())).1.clone();
         let mut rollout = SecretRollout {
             was_right_until: self.status.was_right_until(digest),
             is_old_login_dead,
             ..self.rollout(value, arrival)?
         };
-        let state = self.advance(&mut rollout).await?;
+        let state = self.advance(bound, &mut rollout).await?;
         self.has_locked_out_pods = is_old_login_dead && matches!(state, RolloutState::Failed(_));
-        self.check_unbound_keys(value, &secret)?;
+        self.check_unbound_keys(value, secret)?;
+        self.check_kubelet_cache(secret)?;
         self.check_shadowed_keys(&bound.credential, value).await?;
         let users = self.users();
         let job = job_to_protect(bound, &rollout, &users);
         if state == RolloutState::Complete {
             self.memory.session.acknowledge().await?;
             self.status.record_rollout(value.version, revision.updated, digest);
+            self.has_switched = true;
         }
         self.set_job(bound, job).await?;
-        self.check_next_delivery(bound, &secret, &rollout, digest).await?;
-        self.check_username_is_read(&bound.credential, value, &secret)?;
+        self.check_next_delivery(bound, secret, &rollout, digest).await?;
+        self.check_username_is_read(&bound.credential, value, secret)?;
         Ok(state)
     }
 
@@ -230,6 +256,9 @@ impl<'a> BindingPass<'a> {
             let binding = self.binding.object_ref(&());
             self.context.publish_event(&binding, EventType::Warning, "SecretRepaired", &message).await;
         }
+        if was_missing {
+            self.report_lost_keys().await;
+        }
         Ok(())
     }
 
@@ -257,10 +286,17 @@ impl<'a> BindingPass<'a> {
         }
     }
 
-    async fn advance(&mut self, rollout: &mut SecretRollout) -> Result<RolloutState, ReconcileError> {
-        // Once a rollout is complete, the health of the workloads says nothing about the credential.
+    async fn advance(
+        &mut self,
+        bound: &BoundCredential,
+        rollout: &mut SecretRollout,
+    ) -> Result<RolloutState, ReconcileError> {
         if self.status.is_secret_unchanged() {
-            return Ok(RolloutState::Complete);
+            // Once the old login has ended, the health of the workloads says nothing about the credential.
+            if !bound.may_keep_old_login || self.memory.session.has_pending_events() {
+                return Ok(RolloutState::Complete);
+            }
+            return Ok(rollout.health(&self.users(), self.memory.session.has_withdrawn()));
         }
         let users = self.users();
         rollout.contested = self.memory.restarts.contested(rollout, &users);

@@ -8,7 +8,7 @@ use kube::{Api, Resource as _, ResourceExt as _, runtime::events::EventType};
 use super::{
     consumer::{CREDENTIAL_NOT_FOUND, NO_VALID_VERSION},
     reconcile::BindingPass,
-    rollout::RolloutState,
+    rollout::{RolloutState, missing_probe_warning},
     spec::{BindingPreview, CredentialBinding, DRY_RUN, WorkloadAction},
 };
 use crate::{
@@ -37,6 +37,7 @@ impl BindingPass<'_> {
         let (secret, version) = (self.binding.secret_name(), self.status.version.unwrap_or_default());
         let job = self.status.awaited_job.as_ref();
         let note = job.map(|job| format!("; the next rotation waits for job `{job}`")).unwrap_or_default();
+        let warning = self.describe_warning();
         let (reason, message, progress) = match outcome {
             Err(error) => return self.describe_error(error),
             Ok(RolloutState::Complete) if self.binding.is_deleted() => {
@@ -47,7 +48,7 @@ impl BindingPass<'_> {
             }
             Ok(RolloutState::Complete) => (
                 "RolledOut",
-                format!("Secret `{secret}` and every pod that uses it have version {version}{note}"),
+                format!("Secret `{secret}` and every pod that uses it have version {version}{note}{warning}"),
                 Progress::Done,
             ),
             Ok(RolloutState::WaitingForJob(message)) => {
@@ -57,6 +58,11 @@ impl BindingPass<'_> {
             Ok(RolloutState::Failed(message)) => ("RolloutFailed", message.clone(), Progress::Stalled),
         };
         (StatusCondition::new(READY, progress == Progress::Done, reason, &message), progress)
+    }
+
+    /// An addition to the message of a binding that is ready.
+    pub(super) fn describe_warning(&self) -> String {
+        missing_probe_warning(&self.users()).map(|text| format!("; warning: {text}")).unwrap_or_default()
     }
 
     pub(super) fn describe_error(&self, error: &ReconcileError) -> (StatusCondition, Progress) {
@@ -119,7 +125,7 @@ impl BindingPass<'_> {
 }
 
 /// A dry run is ready if nothing stands in the way.
-pub fn describe_preview(preview: &BindingPreview) -> (StatusCondition, Progress) {
+pub fn describe_preview(preview: &BindingPreview, warning: &str) -> (StatusCondition, Progress) {
     if let Some(first) = preview.obstacles.first() {
         let message = format!("{first} (1 of {} in `status.preview.obstacles`)", preview.obstacles.len());
         return (StatusCondition::new(READY, false, "DryRunBlocked", &message), Progress::Stalled);
@@ -128,7 +134,7 @@ pub fn describe_preview(preview: &BindingPreview) -> (StatusCondition, Progress)
     let later =
         preview.workloads.iter().filter(|workload| workload.at_rotation == WorkloadAction::Restart).count();
     let message = format!(
-        "nothing was changed; keys to write: {}, workloads to restart now: {now}, and at each rotation: {later}; see `status.preview`",
+        "nothing was changed; keys to write: {}, workloads to restart now: {now}, and at each rotation: {later}; see `status.preview`{warning}",
         preview.written_keys.len()
     );
     (StatusCondition::new(READY, true, DRY_RUN, &message), Progress::Done)

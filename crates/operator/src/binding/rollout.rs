@@ -1,5 +1,7 @@
 //! Decides how far a rollout has come and what it needs next. It has no I/O, and takes the time as an argument.
 
+mod health;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -351,6 +353,15 @@ pub fn obstacles(users: &SecretUsers) -> Vec<String> {
         reason.map(|reason| format!("{id} would keep the old value: {reason}"))
     };
     users.pods_by_workload().into_iter().filter_map(of_workload).collect()
+}
+
+/// Warns of a workload whose controller would replace every pod, even if the new ones crash soon after they start.
+pub fn missing_probe_warning(users: &SecretUsers) -> Option<String> {
+    let id = &users.workloads.values().find(|it| it.lacks_readiness_check && !it.opts_out)?.id;
+    Some(format!(
+        "{id} has no readiness probe, so a rotation may replace all of its pods even if the new ones crash; add a \
+         probe or `minReadySeconds`"
+    ))
 }
 
 #[cfg(test)]

@@ -114,6 +114,17 @@ impl<'a> BoundSecret<'a> {
         keys.filter(|&key| !self.is_external && !self.wanted.contains_key(key) && !is_shared(key)).collect()
     }
 
+    /// The keys that no binding writes.
+    pub fn foreign_keys(&self) -> Vec<String> {
+        let is_binding = |it: &&ManagedFieldsEntry| {
+            it.manager.as_ref().is_some_and(|name| name.starts_with(FIELD_MANAGER_PREFIX))
+        };
+        let bound: BTreeSet<&str> =
+            self.existing.managed_fields().iter().filter(is_binding).flat_map(managed_keys).collect();
+        let keys = self.existing.data.iter().flat_map(BTreeMap::keys);
+        keys.filter(|key| !self.wanted.contains_key(*key) && !bound.contains(key.as_str())).cloned().collect()
+    }
+
     /// The manager that has given a bound key another value, and that key.
     pub fn overwriter(&self) -> Option<(&str, &str)> {
         self.wrong_keys().find_map(|key| {
@@ -254,7 +265,7 @@ fn controller_of(secret: &Secret) -> Option<String> {
 }
 
 fn describe_immutable(name: &str) -> String {
-    format!("Secret `{name}` is immutable; create it again without `immutable: true`")
+    format!("Secret `{name}` is immutable; bind a Secret with a new name, and move the workloads to it")
 }
 
 pub fn contains_secret(bytes: &ByteString, value: &CredentialValue) -> bool {

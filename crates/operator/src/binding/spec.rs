@@ -91,6 +91,8 @@ pub struct BindingStatus {
     pub wrong_value_time: Option<String>,
     /// Identifies those values. It is not computed from anything secret.
     pub values_digest: Option<String>,
+    /// The UID of an immutable Secret of this name that kubelets may have cached.
+    pub immutable_secret_uid: Option<String>,
     /// The keys of the Secret that are bound. Empty if the users of every key count.
     #[serde(default)]
     pub keys: Vec<String>,

@@ -62,6 +62,7 @@ pub struct PodSummary {
     /// When it was assigned to a node. It cannot have read the Secret before.
     pub scheduled: Option<Timestamp>,
     pub ready_since: Option<Timestamp>,
+    pub unready_since: Option<Timestamp>,
     /// Its resource version, while it is not ready. Other changes of a ready pod need no reconciliation.
     pub unready_version: Option<String>,
     /// Why a container is not running properly.
@@ -105,6 +106,8 @@ pub struct WorkloadSummary {
     pub restarted_at: Option<Timestamp>,
     /// False for an Argo Rollout that takes its template from a Deployment.
     pub has_template: bool,
+    /// Whether its controller takes a new pod for available as soon as the containers have started.
+    pub lacks_readiness_check: bool,
 }
 
 /// The kinds of objects that can use a Secret.
@@ -210,6 +213,7 @@ fn summarize_pod(pod: &DynamicObject, references: Vec<SecretReference>) -> PodSu
     let mut containers = items(&status["initContainerStatuses"]).chain(items(&status["containerStatuses"]));
     let (failure, failed_run) = containers.find_map(container_failure).unzip();
     let ready_since = true_since("Ready");
+    let unready = items(&status["conditions"]).find(|it| it["type"] == "Ready" && it["status"] != "True");
     let has_node = spec["nodeName"].is_string();
     PodSummary {
         name: pod.name_any(),
@@ -219,6 +223,7 @@ fn summarize_pod(pod: &DynamicObject, references: Vec<SecretReference>) -> PodSu
         rollouts: rollout_annotations(pod.annotations().iter().map(|(key, text)| (key, text.as_str()))),
         scheduled: if has_node { true_since("PodScheduled").or(created) } else { None },
         ready_since,
+        unready_since: unready.and_then(|it| parse_time(&it["lastTransitionTime"])),
         unready_version: if ready_since.is_none() { pod.resource_version() } else { None },
         failure,
         failed_run: failed_run.flatten(),
@@ -302,7 +307,16 @@ fn summarize_workload(
         restart_at: parse_time(&spec["restartAt"]),
         restarted_at: parse_time(&status["restartedAt"]),
         has_template: spec["workloadRef"].is_null(),
+        lacks_readiness_check: !kind.ends_with("Job") && lacks_readiness_check(spec, template),
     }
+}
+
+fn lacks_readiness_check(spec: &Value, template: &Value) -> bool {
+    let pod = &template["spec"];
+    let has_probe = |it: &Value| it["readinessProbe"].is_object() || it["startupProbe"].is_object();
+    pod.is_object()
+        && spec["minReadySeconds"].as_u64().unwrap_or_default() == 0
+        && !items(&pod["containers"]).any(has_probe)
 }
 
 fn is_updating(kind: &str, status: &Value) -> bool {

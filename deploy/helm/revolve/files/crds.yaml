@@ -156,6 +156,10 @@ spec:
                 description: The consumer that represents the binding in Revolve.
                 nullable: true
                 type: string
+              immutableSecretUid:
+                description: The UID of an immutable Secret of this name that kubelets may have cached.
+                nullable: true
+                type: string
               keys:
                 default: []
                 description: The keys of the Secret that are bound. Empty if the users of every key count.

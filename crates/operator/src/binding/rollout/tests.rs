@@ -178,6 +178,29 @@ fn a_crash_or_a_replacement_that_cannot_start_fails_the_rollout() {
 }
 
 #[test]
+fn after_its_rollout_a_workload_fails_only_if_no_pod_works() {
+    let crashed = || PodSummary { failure: Some("exited".into()), ..unready(2) };
+    let mut restarted = pod(70);
+    restarted.references[0].has_restarted = true;
+    for (pods, replicas, is_recovering, expected) in [
+        (vec![crashed(), crashed()], 2, false, "Failed"),
+        (vec![PodSummary { unready_since: Some(at(30)), ..unready(2) }], 1, false, "Failed"),
+        (vec![crashed(), pod(2)], 2, true, "Complete"),
+        (vec![unready(90)], 1, false, "Complete"),
+        (vec![unready(90)], 1, true, "Progressing"),
+        (vec![restarted.clone()], 1, false, "Complete"),
+        (vec![restarted], 1, true, "Progressing"),
+        (vec![crashed()], 0, true, "Complete"),
+        (vec![], 1, true, "Complete"),
+        (vec![PodSummary { is_job: true, ..crashed() }], 1, true, "Complete"),
+    ] {
+        let state =
+            rollout(100).health(&users(WorkloadSummary { replicas, ..rolled() }, &pods), is_recovering);
+        assert!(format!("{state:?}").starts_with(expected), "{state:?}: {pods:?}");
+    }
+}
+
+#[test]
 fn an_exit_with_the_old_value_does_not_fail_the_rollout() {
     let mut restarted = reader(ReadMode::Variable, -99, Some(20));
     (restarted.failure, restarted.failed_run, restarted.ready_since) =
