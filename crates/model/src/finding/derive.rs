@@ -14,7 +14,7 @@ use crate::{
     process::{
         attempt::{Job, Step},
         grant::Grant,
-        rotation::{Rotation, RotationStage, TargetChange},
+        rotation::{Rotation, RotationOrder, RotationStage, TargetChange},
     },
     resource::{consumer::Consumer, identity::Identity, notification::ResourceSelector},
     time::{Span, Time},
@@ -199,10 +199,14 @@ impl<'a> FindingSearch<'a> {
         let current = row.and_then(|row| row.current);
         let expires = current
             .and_then(|number| self.state.versions().get(&(credential.clone(), number))?.times.expires);
+        let has_outdated_store = rotation.order == RotationOrder::RevokeFirst
+            && rotation.completed_stages.contains(RotationStage::Retire)
+            && rotation.progress.retry.last_failure.as_ref().is_some_and(|failure| failure.is_at_store);
         let login = match current.is_some() {
             true if expires.is_some_and(|expires| expires <= self.now) => "its value has expired",
             true if self.may_have_lost_only_value(rotation) => "its login may no longer work",
             true if row.is_some_and(|row| self.state.is_current_refused(row)) => "its login no longer works",
+            true if has_outdated_store => "a store may still hold its previous value, which no longer works",
             true => "its login still works",
             false => "it has no login",
         };

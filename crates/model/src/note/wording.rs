@@ -114,9 +114,9 @@ pub(super) const WORDING: &[(NoteCode, &str)] = &[
     ),
     (
         NoteCode::TooManyReaders,
-        "Consumer `{reader}` declares `instances: {instances}`, but reads `{name}` from {count} addresses \
-         ({addresses}). If all of them are yours, raise `instances`. Otherwise, replace its token and \
-         revoke the credential.",
+        "Consumer `{reader}` reads `{name}` from {count} addresses ({addresses}), but its number of instances \
+         is {instances}. If all of them are yours, as after a redeployment, close this finding or raise \
+         `instances`. Otherwise, replace its token and revoke the credential.",
     ),
     (
         NoteCode::AuditRecordsSkipped,
