@@ -218,6 +218,29 @@ fn an_abort_names_the_crashed_instance_that_it_waits_for() {
 }
 
 #[test]
+fn a_late_crash_of_every_instance_keeps_the_old_login_until_one_serves_again() {
+    for recovered in ["b", "replacement"] {
+        let mut rollout = Rollout::rotating(2, &["a", "b"]);
+        for instance in ["a", "b"] {
+            rollout.report(instance, Serving, 2, false);
+            rollout.enforce(instance);
+        }
+        rollout.report("a", Crashed, 2, false);
+        assert!(rollout.is_acknowledged() && rollout.halted().is_empty(), "`b` still serves");
+        rollout.report("b", Crashed, 2, false);
+        assert!(!rollout.is_acknowledged());
+        assert!(rollout.halted()[0].contains("Instance `b` of consumer `edge` has failed"));
+
+        if recovered != "b" {
+            rollout.join("a", WEB, 2);
+        }
+        rollout.join(recovered, WEB, 2);
+        rollout.enforce(recovered);
+        assert!(rollout.is_acknowledged() && rollout.halted().is_empty(), "{recovered}");
+    }
+}
+
+#[test]
 fn a_halt_warns_against_restarts_and_says_when_nothing_serves() {
     let mut rollout = Rollout::rotating(2, &["a", "b"]);
     rollout.report("a", Down, 2, false);
