@@ -17,6 +17,7 @@ use crate::{
     level::Level,
     name::{ConsumerName, CredentialName},
     outcome::{CommandEffect, CommandOutcome},
+    process::rotation::RotationCause,
     refusal::{Code, Refusal},
     resource::credential::Version,
     time::Time,
@@ -227,6 +228,9 @@ impl Apply for ReportInstanceState {
         if report.state == InstanceState::Finished && state.is_failed_service(&key) {
             report.state = InstanceState::Crashed;
         }
+        if report.state == InstanceState::Crashed {
+            state.record_crash_of_last_instance(self);
+        }
         state.update_instance(&key, |fleet, index| {
             fleet.report(index, report, condition);
             // `report` raises the sequence only if the status changes, but new details also make earlier reports outdated.
@@ -285,6 +289,42 @@ impl Apply for ForgetInstances {
 }
 
 impl State {
+    /// An instance blames a version only for a crash soon after the switch. If no other instance serves, a later crash
+    /// counts as a failure too, so that the old login is kept while the application is down.
+    fn record_crash_of_last_instance(&mut self, crash: &ReportInstanceState) {
+        let Some(mut consumer) = self.consumers().get(&crash.consumer).cloned() else { return };
+        let (instance, now) = (crash.instance.as_str(), self.now());
+        let has_serving_instance = self
+            .instances_of(&crash.consumer)
+            .any(|(name, row)| name != instance && self.inferred_status(&consumer, name, row).serves(now));
+        if has_serving_instance || !consumer.required {
+            return;
+        }
+        for (name, version) in &crash.versions {
+            let Some(revision) = self.announcement_in_ordinary_overlap(name, *version) else { continue };
+            let has_switched = revision > consumer.since && consumer.enforced.contains(revision);
+            if has_switched && !consumer.has_failed_instance(revision) {
+                self.record_failure(&mut consumer, instance, (revision, now), &crash.problem);
+            }
+        }
+        self.write_consumer_progress(consumer);
+    }
+
+    /// The event that made `version` current, while its predecessor still works and is not known to be exposed.
+    fn announcement_in_ordinary_overlap(&self, name: &CredentialName, version: u32) -> Option<u64> {
+        let credential = self.credentials().get(name)?;
+        let rotation = self.rotations().get(&credential.rotation?)?;
+        let is_ordinary = rotation.cause != RotationCause::Revoked
+            && rotation.ring.is_none()
+            && !rotation.is_reverted()
+            && !rotation.replaces_exposed_value();
+        if is_ordinary && credential.current == Some(version) && self.is_overlapping(rotation) {
+            rotation.published_revision
+        } else {
+            None
+        }
+    }
+
     /// Whether an instance has failed on a new version after running for longer than a short command does.
     fn is_failed_service(&self, key: &InstanceKey) -> bool {
         self.consumers().get(&key.0).zip(self.instances().get(key)).is_some_and(|(consumer, row)| {
