@@ -379,7 +379,7 @@ impl ConsumerSession {
         }
         match client.acknowledge(stage, [1..=last], detail).await {
             // The only event is older than the consumer, which therefore has acknowledged nothing.
-            Err(Error::Refused(refusal)) if refusal.code == "not_subscribed" => Ok(()),
+            Err(Error::PermissionDenied(refusal)) if refusal.code == "not_subscribed" => Ok(()),
             result => result.map(drop),
         }
     }
