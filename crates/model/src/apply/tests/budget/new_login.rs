@@ -2,8 +2,9 @@
 
 use super::*;
 use crate::{
+    apply::tests::machine::{failed, unknown},
     command::{LoginCheckResult, RecordLoginChecks},
-    process::attempt::Liveness,
+    process::attempt::{FailureClass, KeepReason, Liveness, StepFailure},
 };
 
 impl Rollout {
@@ -144,4 +145,88 @@ fn the_old_version_is_handed_out_only_while_it_works_and_the_new_one_does_not() 
     assert_eq!(rollout.start_version("c", WEB), 1);
     rollout.machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::KeyCompromise));
     assert_eq!(rollout.start_version("c", WEB), 2);
+}
+
+fn kept(reason: KeepReason) -> StepOutcome {
+    let failure = StepFailure::new(FailureClass::RejectedByTarget, "the old login is kept".into());
+    StepOutcome::Failed { failure: StepFailure { kept: Some(reason), ..failure }, retry_after: Span(0) }
+}
+
+impl Rollout {
+    /// Both instances have switched, and the attempts to retire the old version have had these outcomes.
+    fn retiring(outcomes: &[&StepOutcome]) -> Self {
+        let mut rollout = Self::rotating(2, &["a", "b"]);
+        for instance in ["a", "b"] {
+            rollout.report(instance, Serving, 2, false);
+            let (basis, ranges) = (AckBasis::CheckPassed, vec![(1, rollout.revision())]);
+            let ack = ConsumerAck { basis, consumer: name("edge"), receipt: Receipt::Enforced, ranges };
+            rollout
+                .machine
+                .ok_by("edge", AcknowledgeEvents { acks: vec![ack], instances: vec![instance.into()] });
+        }
+        rollout.machine.perform(rollout.id, &[Step::Watch]);
+        for outcome in outcomes {
+            rollout.attempt_retirement((*outcome).clone());
+        }
+        rollout
+    }
+
+    fn attempt_retirement(&mut self, outcome: StepOutcome) {
+        self.machine.wait_for_retry(self.id);
+        self.machine.attempt(Job::Rotation(self.id), Step::Retire, outcome);
+    }
+}
+
+#[test]
+fn the_old_version_stays_available_until_its_retirement_may_have_had_an_effect() {
+    let outcomes = [
+        kept(KeepReason::NewValueRefused),
+        kept(KeepReason::Unconfirmed),
+        failed(FailureClass::Retryable, Span(0)),
+        unknown(),
+    ];
+    for (first, second) in (0..4).flat_map(|first| (0..4).map(move |second| (first, second))) {
+        let mut rollout = Rollout::retiring(&[&outcomes[first], &outcomes[second]]);
+        let (is_intact, was_refused) = (first < 2 && second < 2, first == 0 || second == 0);
+        let expected = if is_intact && was_refused { 1 } else { 2 };
+        assert_eq!(rollout.start_version("c", WEB), expected, "{first} {second}");
+        if is_intact {
+            rollout.roll_back();
+            assert_eq!(rollout.machine.credential().current, Some(1));
+            assert_eq!(rollout.machine.stage(rollout.id), RotationStage::Drain);
+            assert!(rollout.machine.version_state(2).is_live(), "the instances switch back first");
+        } else {
+            rollout.machine.refused(Code::PastAbort, AbortRotation { id: rollout.id, reason: "test".into() });
+        }
+    }
+}
+
+#[test]
+fn a_kept_version_is_not_restored_during_an_attempt_or_once_it_is_revoked() {
+    let changes: [fn(&mut Rollout); 2] = [
+        |it| {
+            it.machine.begin(Job::Rotation(it.id), Step::Retire);
+        },
+        |it| {
+            let old = RevocationSubject::Version(name("orders-db"), 1);
+            it.machine.ok(revoke(old, ReasonCode::KeyCompromise));
+        },
+    ];
+    for (change, version) in changes.into_iter().zip([1, 2]) {
+        let mut rollout = Rollout::retiring(&[&kept(KeepReason::NewValueRefused)]);
+        change(&mut rollout);
+        assert_eq!(rollout.start_version("c", WEB), version);
+        rollout.machine.refused(Code::PastAbort, AbortRotation { id: rollout.id, reason: "test".into() });
+    }
+}
+
+#[test]
+fn an_instance_that_started_with_a_kept_version_switches_before_that_ends() {
+    let mut rollout = Rollout::retiring(&[&kept(KeepReason::NewValueRefused)]);
+    assert_eq!(rollout.start_version("a", WEB), 1);
+    assert!(!rollout.may_restart("a"));
+    rollout.attempt_retirement(StepOutcome::InUse { by: "a".into(), retry_after: Span(0), new_use: None });
+    assert_eq!(rollout.machine.stage(rollout.id), RotationStage::Drain);
+    assert!(!rollout.machine.rotation(rollout.id).is_acknowledged);
+    assert!(rollout.may_restart("a"));
 }

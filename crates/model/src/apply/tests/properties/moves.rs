@@ -26,8 +26,8 @@ use crate::{
     level::Level,
     name::{GrantId, NodeId, RevocationId, RotationId, TokenName},
     process::attempt::{
-        FailureClass, Job, Liveness, PlaceObservation, PlaceStatus, Step, StepOutcome, StepProgress,
-        VersionObservation,
+        FailureClass, Job, KeepReason, Liveness, PlaceObservation, PlaceStatus, Step, StepFailure,
+        StepOutcome, StepProgress, VersionObservation,
     },
     resource::consumer::ConsumerSettings,
     resource::credential::CredentialSettings,
@@ -175,6 +175,12 @@ impl Move {
     fn outcome(&self, state: &State, job: Job, step: Step) -> StepOutcome {
         let wait = Span::seconds(u64::from(self.a % 8));
         match self.c {
+            0..12 if step == Step::Retire => {
+                let kept = Some(pick(&[KeepReason::NewValueRefused, KeepReason::Unconfirmed], self.b));
+                let failure = StepFailure::new(pick(&CLASSES, self.a), "it is kept".into());
+                StepOutcome::Failed { failure: StepFailure { kept, ..failure }, retry_after: wait }
+                    .downgrade_to(state.level())
+            }
             0..24 => failed(pick(&CLASSES, self.a), wait),
             24..32 => unknown(),
             32..36 => still_live(),
