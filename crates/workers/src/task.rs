@@ -148,6 +148,8 @@ pub struct ProofContext {
     pub must_confirm_idle: bool,
     /// The old value may be kept while the one that stays in use is refused.
     pub must_confirm_survivor: bool,
+    /// See [`model::State::fallback_user_of`].
+    pub fallback_user: Option<String>,
     /// Whether an old certificate may stay while clients would refuse the new one.
     pub may_keep_for_clients: bool,
     /// An idle session counts as use of the old value, because no consumer confirms that it has been abandoned.

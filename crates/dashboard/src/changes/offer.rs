@@ -58,10 +58,12 @@ pub(super) fn refusal_reason(
         }
         Change::Pause => (schedule()?.paused.is_some(), "it is paused already"),
         Change::Resume => (schedule()?.paused.is_none(), "it is not paused"),
-        Change::Abort => (
-            !allows(find_rotation(state, name)?, RotationEvent::AbortRequested),
-            "it can no longer be rolled back",
-        ),
+        Change::Abort => {
+            let rotation = find_rotation(state, name)?;
+            let can_abort =
+                allows(rotation, RotationEvent::AbortRequested) || state.has_kept_old_version(rotation);
+            (!can_abort, "it can no longer be rolled back")
+        }
         Change::Retry => {
             (find_rotation(state, name)?.stage != RotationStage::Quarantined, "it has not stopped")
         }

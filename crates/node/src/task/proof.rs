@@ -48,6 +48,7 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
         store_change: rotation.readers.store_change.clone(),
         must_confirm_idle,
         must_confirm_survivor: state.must_confirm_survivor(rotation),
+        fallback_user: state.fallback_user_of(rotation),
         may_install_again: state.may_install_again(rotation),
         was_installed_again: state.was_installed_again(rotation),
         replacement_doubt: state.replacement_doubt(&credential.name),

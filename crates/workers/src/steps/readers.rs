@@ -65,8 +65,13 @@ async fn run_checks(
         return Ok(Some(StepOutcome::InUse { by, retry_after: PAUSE_WHILE_USED, new_use: None }));
     }
     // This comes last, because reading the rights of the old value can count as a use of it.
-    Box::pin(rights::confirm_before_retiring(task, rotation, tools, provider, lost_rights)).await?;
-    Ok(None)
+    let compared =
+        Box::pin(rights::confirm_before_retiring(task, rotation, tools, provider, lost_rights)).await;
+    if let Err((fault, reason)) = compared {
+        return Ok(Some(survivor::keep_old_value(task, tools, fault, reason)));
+    }
+    let user = rotation.proof.fallback_user.clone();
+    Ok(user.map(|by| StepOutcome::InUse { by, retry_after: PAUSE_WHILE_USED, new_use: None }))
 }
 
 /// Returns an outcome if a change of a store or its repair has to be recorded.

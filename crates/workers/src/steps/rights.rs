@@ -10,7 +10,7 @@ use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
 use futures::future::join;
 use model::{
-    process::attempt::UnfinishedStep,
+    process::attempt::{KeepReason, UnfinishedStep},
     resource::{credential::Strategy, target::Target},
 };
 use provider_sdk::{
@@ -146,7 +146,7 @@ pub(super) async fn confirm_before_retiring(
     tools: &dyn StepTools,
     provider: &dyn Provider,
     lost: Result<Vec<String>, Fault>,
-) -> Result<(), Fault> {
+) -> Result<(), (Fault, KeepReason)> {
     let Some((old, new)) = versions_to_compare(rotation) else { return Ok(()) };
     // Independent places may not all have the new value yet, so they are compared one by one, in `lost`. The rights of a
     // certificate are signed, and cannot change.
@@ -158,6 +158,7 @@ pub(super) async fn confirm_before_retiring(
     } else {
         lost
     };
+    let reason = if compared.is_ok() { KeepReason::OtherRights } else { KeepReason::Unconfirmed };
     let fault = match compared {
         Ok(differences) if differences.is_empty() => return Ok(()),
         Ok(differences) => Fault::rejected(format!(
@@ -170,7 +171,7 @@ pub(super) async fn confirm_before_retiring(
         Err(fault) => fault,
     };
     // Keeping a value that is already refused protects nothing.
-    if survivor::is_refused(&old.login, provider).await { Ok(()) } else { Err(fault) }
+    if survivor::is_refused(&old.login, provider).await { Ok(()) } else { Err((fault, reason)) }
 }
 
 /// The recorded rights cannot stand in for those of `old`, because by now they are those of `new`.

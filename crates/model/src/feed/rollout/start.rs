@@ -1,6 +1,7 @@
 //! Chooses the version for an instance that starts while a rollout is halted.
 //!
-//! - While the target refuses the new version, every instance starts with the old one.
+//! - While the target refuses the new version, every instance starts with the old one. That also holds once the
+//!   tests before a retirement have found the new version at fault.
 //! - The same applies after an instance has failed on the new version, unless a replica already serves with it.
 //! - The failed instance, or a replacement for it, tries the new version again, so that the halt can end. It does so only
 //!   if a replica keeps the service up meanwhile, or if it has no replicas.
@@ -29,7 +30,8 @@ impl State {
         credential: &Credential,
     ) -> Option<&Version> {
         let rotation = self.rotations().get(&credential.rotation?)?;
-        let old = self.replaced_version_of(credential)?;
+        let fallback = self.fallback_version_of(&credential.name);
+        let old = fallback.or_else(|| self.replaced_version_of(credential))?;
         let can_wait = self.has_restart_budget()
             && rotation.ring.is_none()
             && rotation.reverting.is_none()
@@ -39,7 +41,8 @@ impl State {
             return None;
         }
         let consumer = self.consumers().get(consumer)?;
-        let must_wait = self.is_current_refused(credential)
+        let must_wait = fallback.is_some()
+            || self.is_current_refused(credential)
             || self.must_avoid_new_version((consumer, instance), credential, rotation.published_revision?);
         must_wait.then_some(old)
     }

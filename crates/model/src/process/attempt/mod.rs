@@ -205,6 +205,8 @@ pub enum KeepReason {
     NewValueRefused,
     /// It is not confirmed that applications can do without the old value.
     Unconfirmed,
+    /// The new value does not have the old one's rights.
+    OtherRights,
 }
 
 impl StepFailure {

@@ -17,8 +17,8 @@ use crate::{
     process::{
         attempt::{Job, StepProgress},
         rotation::{
-            CompletedStages, DeliveryCheck, HistoryEntry, OverlapWatch, Rotation, RotationCause,
-            RotationEvent, RotationOrder, RotationStage, transition,
+            CompletedStages, DeliveryCheck, HistoryEntry, OverlapWatch, RetirementStatus, Rotation,
+            RotationCause, RotationEvent, RotationOrder, RotationStage, transition,
         },
     },
     refusal::{Code, Refusal},
@@ -57,12 +57,21 @@ impl Apply for AbortRotation {
         if rotation.stage == RotationStage::Rollback || rotation.is_reverted() {
             return Ok(CommandEffect::Unchanged);
         }
-        let Ok((next, completed)) = transition(
-            rotation.stage,
-            RotationEvent::AbortRequested,
-            rotation.order,
-            rotation.completed_stages,
-        ) else {
+        let (stage, completed) = if state.has_kept_old_version(&rotation) {
+            if rotation.progress.attempt.is_some() {
+                let message = format!(
+                    "{} cannot go back while an attempt to retire the old version is running: try again in a moment",
+                    self.id
+                );
+                return refuse(Code::PastAbort, message);
+            }
+            (RotationStage::Drain, rotation.completed_stages.without(RotationStage::Drain))
+        } else {
+            (rotation.stage, rotation.completed_stages)
+        };
+        let Ok((next, completed)) =
+            transition(stage, RotationEvent::AbortRequested, rotation.order, completed)
+        else {
             let reason = state.past_abort_suffix(&rotation);
             let message =
                 format!("{} is in `{}` and cannot go back{reason}", self.id, rotation.stage.as_str());
@@ -223,6 +232,10 @@ impl State {
         let (id, stage, credential) = (rotation.id, rotation.stage, rotation.credential.clone());
         rotation.reset_ring_wait(self.now());
         rotation.readers.are_stores_confirmed = false;
+        if stage != RotationStage::Retire && rotation.readers.retirement == RetirementStatus::NewVersionFaulty
+        {
+            rotation.readers.retirement = RetirementStatus::NoEffect;
+        }
         // Each check of an acknowledged overlap enters `drain` again, which must not restart the overlap.
         let continues_overlap = stage == RotationStage::Drain && rotation.is_acknowledged;
         if !continues_overlap {

@@ -7,6 +7,7 @@
 //! ```
 //! A revocation reverses the order ([`RotationOrder::RevokeFirst`]): retire, sever and prove come first, then prepare through
 //! publish. If an unrevoked older version is still accepted after that, the rotation continues from drain with it.
+//! A retirement that its tests have stopped can still be aborted; see the module `kept_version`.
 //! A key ring adds `distribute` after `install`; see the module `key_ring`.
 
 pub(super) mod commands;
@@ -17,6 +18,7 @@ mod gates;
 mod hold;
 pub(super) mod inherited;
 mod jobs;
+mod kept_version;
 mod key_ring;
 pub mod manual;
 mod new_login;
@@ -57,6 +59,7 @@ use crate::{
 
 pub use commands::*;
 pub use delivery_check::DeliveryCheck;
+pub use kept_version::RetirementStatus;
 pub use key_ring::{ReportReencryption, RingProgress};
 pub use manual::ConfirmStep;
 pub use replica_session::ReplicaSearch;

@@ -34,6 +34,7 @@ impl State {
     /// Whether the credential is being rolled out, and its new login has not passed its last test.
     pub(crate) fn has_failed_new_login(&self, credential: &CredentialName) -> bool {
         self.new_login_of(credential).is_some_and(|(_, new)| self.failed_test_of(new).is_some())
+            || self.fallback_version_of(credential).is_some()
     }
 
     /// When the new login's last test failed, and why, if an instance of the consumer waits because of that.

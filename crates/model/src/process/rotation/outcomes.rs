@@ -42,7 +42,10 @@ impl State {
         if rotation.stage == RotationStage::Retire && self.level() >= Level::SIXTH {
             rotation.used_by.clear();
         }
-        if let StepOutcome::Unfinished(UnfinishedStep::StoreRepaired { repairs }) = outcome {
+        self.track_retirement(&mut rotation, outcome);
+        if matches!(outcome, StepOutcome::InUse { .. }) && self.has_fallback_version(&rotation) {
+            self.reopen_overlap(rotation, outcome);
+        } else if let StepOutcome::Unfinished(UnfinishedStep::StoreRepaired { repairs }) = outcome {
             self.restart_overlap_after_repair(rotation, repairs);
         } else if let StepOutcome::Unfinished(UnfinishedStep::StoreChanged { change }) = outcome {
             self.record_store_change(rotation, change);

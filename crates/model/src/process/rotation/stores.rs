@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{HistoryEntry, Rotation, RotationOrder, RotationStage};
+use super::{HistoryEntry, RetirementStatus, Rotation, RotationOrder, RotationStage};
 use crate::{
     State,
     apply::truncate_str,
@@ -34,6 +34,7 @@ pub struct ReaderGuard {
     pub are_stores_confirmed: bool,
     /// The retry state's `settled_by` before failures at stores extended it. A revocation waits only until then.
     pub target_settled_by: Option<Time>,
+    pub retirement: RetirementStatus,
 }
 
 impl Rotation {

@@ -181,14 +181,15 @@ impl Rollout {
 fn the_old_version_stays_available_until_its_retirement_may_have_had_an_effect() {
     let outcomes = [
         kept(KeepReason::NewValueRefused),
+        kept(KeepReason::OtherRights),
         kept(KeepReason::Unconfirmed),
         failed(FailureClass::Retryable, Span(0)),
         unknown(),
     ];
-    for (first, second) in (0..4).flat_map(|first| (0..4).map(move |second| (first, second))) {
+    for (first, second) in (0..5).flat_map(|first| (0..5).map(move |second| (first, second))) {
         let mut rollout = Rollout::retiring(&[&outcomes[first], &outcomes[second]]);
-        let (is_intact, was_refused) = (first < 2 && second < 2, first == 0 || second == 0);
-        let expected = if is_intact && was_refused { 1 } else { 2 };
+        let (is_intact, was_faulty) = (first < 3 && second < 3, first < 2 || second < 2);
+        let expected = if is_intact && was_faulty { 1 } else { 2 };
         assert_eq!(rollout.start_version("c", WEB), expected, "{first} {second}");
         if is_intact {
             rollout.roll_back();
@@ -225,7 +226,9 @@ fn an_instance_that_started_with_a_kept_version_switches_before_that_ends() {
     let mut rollout = Rollout::retiring(&[&kept(KeepReason::NewValueRefused)]);
     assert_eq!(rollout.start_version("a", WEB), 1);
     assert!(!rollout.may_restart("a"));
-    rollout.attempt_retirement(StepOutcome::InUse { by: "a".into(), retry_after: Span(0), new_use: None });
+    let by = rollout.machine.state.fallback_user_of(&rollout.machine.rotation(rollout.id)).unwrap();
+    assert_eq!(by, "instance `a` of consumer `edge`");
+    rollout.attempt_retirement(StepOutcome::InUse { by, retry_after: Span(0), new_use: None });
     assert_eq!(rollout.machine.stage(rollout.id), RotationStage::Drain);
     assert!(!rollout.machine.rotation(rollout.id).is_acknowledged);
     assert!(rollout.may_restart("a"));
