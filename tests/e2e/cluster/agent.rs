@@ -1,6 +1,7 @@
 //! A new value reaches the files and the application that reads them, and is acknowledged only once it works there.
 
 mod disturbances;
+mod reload;
 mod rollout;
 mod shutdown;
 

@@ -5,11 +5,12 @@
 
 mod service;
 
-use harness::stage::{CREDENTIAL, WITHIN};
+use harness::stage::{CREDENTIAL, WITHIN, schedule};
 use harness::{Child, eventually};
+use revolve_client::v1;
 
 use self::service::{Delivery, SECOND_CREDENTIAL, Service};
-use super::{CONSUMER, rollout::instances_with};
+use super::{CONSUMER, HOUR_MS, policy, rollout::instances_with};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Moment {
@@ -102,6 +103,52 @@ async fn survive_restore(delivery: Delivery) {
     service.allow_starts();
     service.wait_for_current_values().await;
     service.wait_for_requests(2).await;
+}
+
+/// Both replicas have acknowledged, and then fail their checks while `overlapMin` keeps the old login.
+async fn survive_failed_checks_during_overlap(delivery: Delivery) {
+    let mut service = Service::start(delivery, "failed checks during the overlap".into()).await;
+    let check = "#!/bin/bash\n[ ! -e unhealthy ] && exec 3<>/dev/tcp/127.0.0.1/$PORT && grep -q . <&3";
+    service.env.write("next-check", check, 0o700);
+    std::fs::rename(service.env.path("next-check"), service.env.path("check")).unwrap();
+    let long_overlap = v1::RotationPolicy { overlap_min_ms: HOUR_MS / 2, ..policy() };
+    service.env.stage.apply(vec![schedule(long_overlap).into()]).await;
+    let rotation = service.env.trigger().await;
+    let is_acknowledged = |it: &v1::Rotation| it.stage == "drain" && it.waiting_for.is_empty();
+    service.env.wait_for_rotation(&rotation, "published", |it| it.stage == "drain").await;
+    service.wait_for_current_values().await;
+    service.env.wait_for_rotation(&rotation, "acknowledged", is_acknowledged).await;
+
+    service.block_starts();
+    service.env.write("unhealthy", "", 0o600);
+    wait_for_health(&service, false).await;
+    if delivery == Delivery::Agent {
+        // The next process has to clear the failure that this one has reported.
+        service.stop(0).await;
+        service.revive(0, "web");
+    }
+    std::fs::remove_file(service.env.path("unhealthy")).unwrap();
+    wait_for_health(&service, true).await;
+
+    service.env.write("unhealthy", "", 0o600);
+    wait_for_health(&service, false).await;
+    service.run(&format!(
+        "revocation create version {CREDENTIAL}@1 --reason-code superseded --reason test --yes"
+    ));
+    service.env.wait_until_settled(&rotation).await;
+    assert!(!service.is_starting(0) && !service.is_starting(1), "a failed check must restart nothing");
+    service.wait_for_requests(2).await;
+}
+
+/// Waits until both replicas serve and the rollout is not halted, or the opposite.
+async fn wait_for_health(service: &Service, is_healthy: bool) {
+    eventually("the cluster to learn the result of the checks", WITHIN, async || {
+        let findings = service.env.stage.status().await.findings;
+        let is_halted = findings.iter().any(|it| it.kind == "rollout-halted");
+        let replicas = instances_with(&service.env, &[if is_healthy { "serving" } else { "down" }]).await;
+        if is_halted != is_healthy && replicas.len() == 2 { Ok(()) } else { Err((is_halted, replicas)) }
+    })
+    .await;
 }
 
 /// Starts a rotation and stops it at `moment`. Returns it, and the replica that the service can do without then.
@@ -205,6 +252,12 @@ mod suite_rollouts {
     async fn replicas_switch_back_in_turn_after_a_restore() {
         survive_restore(Delivery::Exec).await;
         survive_restore(Delivery::Agent).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn checks_that_fail_after_the_last_acknowledgement_halt_the_rotation() {
+        survive_failed_checks_during_overlap(Delivery::Exec).await;
+        survive_failed_checks_during_overlap(Delivery::Agent).await;
     }
 
     macro_rules! table {

@@ -113,6 +113,13 @@ async fn no_replica_restarts_or_starts_with_a_login_that_the_target_refuses() {
     let _added = named_instance(&env, "web3");
     assert_eq!(wait_for_lines(&env, 1).await, ["web3 starts"]);
     wait_until_waiting(&env, 3).await;
+    // A program that reloads must not be signalled onto the refused login either.
+    let mut command = env.revolve(["exec", "--credential", CREDENTIAL, "--consumer", CONSUMER]);
+    command.args(["--instance", "proxy", "--grace", "100ms", "--on-rotation", "signal", "HUP"]);
+    let script = "trap 'echo reloads >>log' HUP; while kill -0 $PPID; do sleep 0.2 & wait $!; done";
+    command.args(["--files", "files", "--", "bash", "-c", script]);
+    let _reloading = Child::spawn("proxy", env.folder.path(), command);
+    wait_until_waiting(&env, 4).await;
     let names = ["web1", "web2", "web3"];
     assert!(all_use(&env, &names, &old.password) && take_log(&env).is_empty());
     assert_eq!(env.rotation(&id).await.stage, "drain");
