@@ -12,6 +12,7 @@ mod acknowledge;
 mod install;
 mod naming;
 mod observe;
+mod overlap;
 mod report;
 
 use std::{
@@ -31,6 +32,7 @@ pub(crate) use self::acknowledge::sanitize_detail;
 use self::{
     acknowledge::VersionAnnouncement,
     install::{InstallOutcome, REVOKED_FETCH_TIMEOUT},
+    overlap::OverlapChecks,
     report::{REPORT_INTERVAL, REPORT_TIMEOUT, ReportProgress},
 };
 use super::{
@@ -71,6 +73,7 @@ pub struct FeedFollower<H> {
     pub has_finished: bool,
     reserved_name: Option<InstanceName>,
     reports: ReportProgress,
+    overlap: OverlapChecks,
     /// The feed cursor.
     cursor: u64,
     credentials: BTreeMap<String, PendingWork>,
@@ -102,6 +105,7 @@ impl<H: ValueSink> FeedFollower<H> {
             has_finished: false,
             reserved_name: None,
             reports: ReportProgress::default(),
+            overlap: OverlapChecks::default(),
             cursor,
             credentials,
             announcements: BTreeMap::new(),
@@ -200,6 +204,10 @@ impl<H: ValueSink> FeedFollower<H> {
             biased;
             update = feed.next() => update.map(Some),
             Ok(()) = self.is_stopping.changed() => Ok(None),
+            Some(joined) = self.overlap.running.join_next() => {
+                self.overlap.record_result(joined);
+                Ok(None)
+            }
             () = sleep_until(until) => Ok(None),
         }
     }
@@ -308,6 +316,7 @@ impl<H: ValueSink> FeedFollower<H> {
         {
             self.snapshot_range = None;
         }
+        self.continue_overlap_checks(client).await?;
         self.sink.record_cursor(self.acknowledged_up_to(), self.confirmed_ms);
         // A waiting instance reports with each request to restart.
         if !self.credentials.values().any(|pending| pending.awaits_restart) {
@@ -324,11 +333,7 @@ impl<H: ValueSink> FeedFollower<H> {
         fetched: Option<FetchResult>,
     ) -> Result<(), AgentError> {
         pending.has_new_event = false;
-        let outcome = match fetched {
-            Some(fetched) => self.apply_fetch_result(name, pending, fetched).await?,
-            None if pending.awaits_restart => InstallOutcome::RestartRefused,
-            None => InstallOutcome::InUse,
-        };
+        let outcome = self.install_and_confirm(name, pending, fetched).await?;
         pending.in_grace_period = false;
         pending.is_ring_current = matches!(outcome, InstallOutcome::InUse);
         let (stage, detail) = match outcome {
@@ -373,9 +378,7 @@ impl<H: ValueSink> FeedFollower<H> {
                 let version = self.sink.installed(name).map(|installed| installed.version);
                 tracing::info!(credential = name, version, "acknowledged");
             }
-            if let Some(announcement) = self.announcements.get_mut(name) {
-                announcement.acknowledged_at.get_or_insert_with(Instant::now);
-            }
+            self.record_acknowledgement(name);
             // A value can appear without an event, so poll for it.
             let poll_at = self.sink.installed(name).is_none().then(|| Instant::now() + RETRY_MAX);
             let live_versions = pending.live_versions.take();
@@ -394,13 +397,38 @@ impl<H: ValueSink> FeedFollower<H> {
         Ok(())
     }
 
-    /// Returns the revision up to which every event is acknowledged.
+    async fn install_and_confirm(
+        &mut self,
+        name: &str,
+        pending: &mut PendingWork,
+        fetched: Option<FetchResult>,
+    ) -> Result<InstallOutcome, AgentError> {
+        let was_installed = fetched.is_some();
+        let outcome = match fetched {
+            Some(fetched) => {
+                self.overlap.reset();
+                self.apply_fetch_result(name, pending, fetched).await?
+            }
+            None if pending.awaits_restart => InstallOutcome::RestartRefused,
+            None => InstallOutcome::InUse,
+        };
+        if matches!(outcome, InstallOutcome::InUse) {
+            // An urgent event may have cancelled the confirmation of a switch away from the start version.
+            let installed = self.sink.installed(name).map(|it| it.version);
+            pending.start_version.take_if(|version| installed != Some(*version));
+            return Ok(self.confirm_in_use(name, pending, was_installed).await);
+        }
+        Ok(outcome)
+    }
+
+    /// Returns the revision up to which every event is acknowledged, and needs no further checks.
     fn acknowledged_up_to(&self) -> u64 {
         let unacknowledged = self.credentials.values().filter_map(|pending| pending.revisions.first());
         let unacknowledged = unacknowledged
             .chain(self.unrelated_revisions.first())
             .chain(self.snapshot_range.as_ref().map(|(first, _)| first));
-        unacknowledged.min().map_or(self.cursor, |first| first - 1)
+        let checked = self.overlap_checks().into_iter().map(|(_, (first, _))| first);
+        unacknowledged.copied().chain(checked).min().map_or(self.cursor, |first| first - 1)
     }
 
     fn next_wakeup(&self, has_received_update: bool) -> Instant {
@@ -410,7 +438,7 @@ impl<H: ValueSink> FeedFollower<H> {
         }
         let retries =
             self.credentials.values().filter_map(|pending| pending.retry_at).chain(self.reports.next_at);
-        retries.min().map_or(next_check, |retry| retry.min(next_check))
+        retries.chain(self.overlap.next_at).min().map_or(next_check, |retry| retry.min(next_check))
     }
 
     /// Logs periodically while the cluster is silent, and once when it is back.
@@ -442,6 +470,7 @@ impl<H: ValueSink> FeedFollower<H> {
                 tracing::warn!("the cluster was restored or replaced: checking all values again");
                 self.cursor = 0;
                 self.announcements.clear();
+                self.overlap = OverlapChecks::default();
                 for pending in self.credentials.values_mut() {
                     *pending = PendingWork { needs_refetch: true, ..PendingWork::new() };
                 }

@@ -63,6 +63,20 @@ impl HookError {
     }
 }
 
+/// The check of an installed version.
+pub struct CheckCommand {
+    pub argv: Vec<String>,
+    pub hook_env: [(&'static str, String); 2],
+    pub timeout: Duration,
+}
+
+impl CheckCommand {
+    /// Runs the check once. The error omits its output, because the secrets to redact in it are not at hand.
+    pub async fn run(&self) -> Result<(), HookError> {
+        run(&self.argv, &self.hook_env, self.timeout).await.map_err(HookError::without_output)
+    }
+}
+
 fn output_suffix(output: &str) -> String {
     let line = last_line(output);
     if line.is_empty() { String::new() } else { format!(": {line}") }

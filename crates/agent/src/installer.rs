@@ -396,6 +396,15 @@ impl ValueSink for FileInstaller {
         true
     }
 
+    fn check_command(&self, credential: &str) -> Option<hook::CheckCommand> {
+        let config = self.credentials.iter().find(|it| it.name == credential && !it.check.is_empty())?;
+        Some(hook::CheckCommand {
+            argv: config.check.clone(),
+            hook_env: hook_env(credential, &self.installed(credential)?.version.to_string()),
+            timeout: config.check_timeout,
+        })
+    }
+
     fn ack_basis(&self, credential: &str) -> AckBasis {
         let has_check = self.credential_config(credential).is_ok_and(|config| !config.check.is_empty());
         // No check runs while the value is withdrawn.

@@ -52,6 +52,8 @@ pub struct PendingWork {
     pub failed_value: Option<CredentialValue>,
     /// Why the last installation failed.
     pub failure: Option<String>,
+    /// Whether the application has passed its check with the installed version, but failed it before the acknowledgement.
+    pub fails_confirmation: bool,
     pub failures: u32,
     pub retry_at: Option<Instant>,
     /// Whether the value is installed, but the grace period for the previous one is still running.

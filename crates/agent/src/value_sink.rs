@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::{AgentError, error::SinkError, value::CredentialValue};
+use crate::{AgentError, error::SinkError, hook::CheckCommand, value::CredentialValue};
 
 pub trait ValueSink {
     fn credentials(&self) -> Vec<String>;
@@ -47,6 +47,9 @@ pub trait ValueSink {
 
     /// Runs the checks again, for the credentials whose changes restart the application. Returns true if there are none.
     async fn passes_checks(&self) -> bool;
+
+    /// The check of the installed version, if one is configured and can be expected to pass.
+    fn check_command(&self, credential: &str) -> Option<CheckCommand>;
 
     /// Inspects the application's sockets. If it should listen and never has, restarts its grace period.
     fn observe_sockets(&mut self, _should_listen: bool) {}

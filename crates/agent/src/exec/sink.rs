@@ -399,6 +399,15 @@ impl ValueSink for ProgramSink {
         hook::run(&self.delivery.check, &hook_env, DEFAULT_CHECK_TIMEOUT).await.is_ok()
     }
 
+    fn check_command(&self, credential: &str) -> Option<hook::CheckCommand> {
+        let version = self.values.get(credential)?.version;
+        (self.is_running && self.runs_check(credential)).then(|| hook::CheckCommand {
+            argv: self.delivery.check.clone(),
+            hook_env: hook::hook_env(credential, &version.to_string()),
+            timeout: DEFAULT_CHECK_TIMEOUT,
+        })
+    }
+
     fn observe_sockets(&mut self, should_listen: bool) {
         if self.is_running
             && self.delivery.awaits_ports

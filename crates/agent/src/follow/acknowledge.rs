@@ -57,7 +57,7 @@ impl<H: ValueSink> FeedFollower<H> {
         }
         let request = async {
             let client = connect()?;
-            if self.credentials.values().any(has_failed) {
+            if self.credentials.values().any(has_failed) || self.overlap.is_failing() {
                 self.report_exit(&client, InstanceState::Crashed, "").await?;
                 return Ok(());
             }

@@ -49,8 +49,9 @@ impl<H: ValueSink> FeedFollower<H> {
             progress,
             is_outdated: self.must_compare(name, pending)
                 || is_behind && self.sink.installed_ring(name).is_none(),
+            // The version that halted the rollout may break an application that only reloads, so that one asks too.
             needs_restart: self.is_known_instance()
-                && self.sink.is_disruptive(name)
+                && (self.sink.is_disruptive(name) || pending.has_started_behind())
                 && !self.sink.lacks_key(name),
         }
     }

@@ -129,6 +129,12 @@ impl<H: ValueSink> FeedFollower<H> {
         if *self.is_stopping.borrow() {
             return InstanceState::Unspecified;
         }
+        let fails_check =
+            self.overlap.is_failing() || self.credentials.values().any(|it| it.fails_confirmation);
+        if state == InstanceState::Serving && fails_check {
+            reports.failing_since = None;
+            return InstanceState::Down;
+        }
         if state != InstanceState::Serving || reports.is_restarting || !reports.last_response.is_relied_on {
             reports.failing_since = None;
             return state;

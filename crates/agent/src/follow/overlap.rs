@@ -1,0 +1,193 @@
+//! Keeps checking the application while the previous version of a login still works.
+//!
+//! - After a reload, an old worker may answer the first check. So the check must keep passing before the acknowledgement.
+//! - After the acknowledgement, the check runs in the background, so that it delays no event. Repeated failures are
+//!   reported on the event that announced the version, which halts the rotation. A check that passes ends that halt.
+//! - A failed check restarts nothing. The checks stop when the previous version is retired or revoked.
+//! - The recorded cursor stays before that event, so that a restarted agent resumes the checks.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use revolve_client::{Client, ReceiptStage};
+use tokio::{
+    task::{JoinError, JoinSet},
+    time::{Instant, sleep},
+};
+
+use super::{FeedFollower, ValueSink, install::InstallOutcome};
+use crate::{
+    AgentError,
+    decision::ValueProgress,
+    hook::{CheckCommand, HookError},
+    pending::PendingWork,
+    value_sink::AckBasis,
+};
+
+/// How long the check must keep passing after a reload.
+const SETTLE_TIME: Duration = Duration::from_secs(3);
+const SETTLE_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL_AFTER_FAILURE: Duration = Duration::from_secs(2);
+/// This many failures in a row are reported.
+const FAILURE_THRESHOLD: u32 = 3;
+
+#[derive(Default)]
+pub(super) struct OverlapChecks {
+    /// For each credential, the acknowledged version and the revisions that announced it.
+    pub acknowledged: BTreeMap<String, (u32, (u64, u64))>,
+    /// Holds at most one task.
+    pub running: JoinSet<Result<(), String>>,
+    pub next_at: Option<Instant>,
+    /// The result that the cluster may have yet to receive.
+    unreported: Option<Result<(), String>>,
+    failures: u32,
+    /// Whether the cluster may have recorded a failure.
+    has_reported_failure: bool,
+}
+
+impl OverlapChecks {
+    pub(super) const fn is_failing(&self) -> bool {
+        self.failures >= FAILURE_THRESHOLD
+    }
+
+    /// Stops a running check and discards the results, because they say nothing about the application's next state.
+    pub(super) fn reset(&mut self) {
+        self.running = JoinSet::new();
+        (self.next_at, self.unreported, self.failures) = (None, None, 0);
+    }
+
+    pub(super) fn record_result(&mut self, joined: Result<Result<(), String>, JoinError>) {
+        let result = joined.unwrap_or_else(|error| Err(format!("the check could not run: {error}")));
+        self.failures = if result.is_ok() { 0 } else { self.failures.saturating_add(1) };
+        let interval = if result.is_ok() { CHECK_INTERVAL } else { CHECK_INTERVAL_AFTER_FAILURE };
+        self.next_at = Some(Instant::now() + interval);
+        match &result {
+            Ok(()) => self.unreported = self.has_reported_failure.then_some(Ok(())),
+            Err(detail) if self.failures == FAILURE_THRESHOLD => {
+                tracing::warn!("{detail}");
+                self.unreported = Some(Err(detail.clone()));
+            }
+            Err(_) => drop(self.unreported.take_if(|earlier| earlier.is_ok())),
+        }
+    }
+}
+
+impl<H: ValueSink> FeedFollower<H> {
+    /// Confirms that a version is in use before its first acknowledgement. `was_installed` is false if the version was
+    /// already in place, as after a restart of the agent.
+    pub(super) async fn confirm_in_use(
+        &self,
+        name: &str,
+        pending: &mut PendingWork,
+        was_installed: bool,
+    ) -> InstallOutcome {
+        let announcement = self.announcements.get(name).filter(|it| it.acknowledged_at.is_none());
+        let check = announcement.and_then(|it| self.overlap_check(name, pending, it.version));
+        let result = match check {
+            Some(check) if !self.sink.is_disruptive(name) => settle(&check).await,
+            Some(check) if !was_installed => check.run().await,
+            Some(_) | None => Ok(()),
+        };
+        pending.fails_confirmation = result.is_err();
+        match result {
+            Ok(()) => InstallOutcome::InUse,
+            Err(error) => {
+                InstallOutcome::Failed(format!("the application no longer passes its check: {error}"))
+            }
+        }
+    }
+
+    /// Records that the announced version of a credential was acknowledged.
+    pub(super) fn record_acknowledgement(&mut self, name: &str) {
+        let Some(announcement) = self.announcements.get_mut(name) else { return };
+        announcement.acknowledged_at.get_or_insert_with(Instant::now);
+        let (version, (first, last)) = (announcement.version, announcement.revisions);
+        let is_known = self.overlap.acknowledged.get(name).is_some_and(|(known, _)| *known == version);
+        // A later snapshot does not cover the event that the rotation waits for.
+        let is_repeated = is_known && (first != last || self.snapshot_range == Some((first, last)));
+        // Acknowledging the range again would also acknowledge the credentials that this instance does not follow.
+        let may_cover_others = first != last && !self.unfollowed_credentials.is_empty();
+        if !is_repeated && !may_cover_others {
+            self.overlap.acknowledged.insert(name.to_owned(), (version, (first, last)));
+        }
+    }
+
+    /// The checks of the acknowledged versions that are in their overlap, with the revisions that announced them.
+    pub(super) fn overlap_checks(&self) -> Vec<(CheckCommand, (u64, u64))> {
+        let checks = self.overlap.acknowledged.iter().filter_map(|(name, (version, revisions))| {
+            Some((self.overlap_check(name, self.credentials.get(name)?, *version)?, *revisions))
+        });
+        checks.collect()
+    }
+
+    /// Reports the last result if it is news, and starts the checks if they are due. Cancel safe.
+    pub(super) async fn continue_overlap_checks(&mut self, client: &Client) -> Result<(), AgentError> {
+        let (checks, revisions): (Vec<_>, Vec<_>) = self.overlap_checks().into_iter().unzip();
+        let has_every_value = self
+            .credentials
+            .iter()
+            .all(|(name, pending)| self.held_value(name, pending).progress == ValueProgress::InUse);
+        if checks.is_empty() || !has_every_value || *self.is_stopping.borrow() {
+            self.overlap.reset();
+            return Ok(());
+        }
+        let receipt = match self.overlap.unreported.clone() {
+            Some(Err(detail)) => Some((ReceiptStage::Failed, detail)),
+            // The revisions may be those of a snapshot that another credential still keeps from being acknowledged.
+            Some(Ok(())) if self.snapshot_range.is_none() => {
+                Some((ReceiptStage::Enforced, AckBasis::CheckPassed.as_str().to_owned()))
+            }
+            Some(Ok(())) | None => None,
+        };
+        if let Some((stage, detail)) = receipt {
+            self.overlap.has_reported_failure = true;
+            if self.acknowledge(client, stage, &revisions, &detail).await? {
+                self.overlap.unreported = None;
+                if stage == ReceiptStage::Enforced {
+                    self.overlap.has_reported_failure = false;
+                    tracing::info!("the application passes its check again");
+                }
+            }
+        }
+        let now = Instant::now();
+        if self.overlap.running.is_empty() && *self.overlap.next_at.get_or_insert(now + CHECK_INTERVAL) <= now
+        {
+            self.overlap.next_at = None;
+            self.overlap.running.spawn(run_all(checks));
+        }
+        Ok(())
+    }
+
+    /// The check of `version`, if that is installed and another version still works.
+    fn overlap_check(&self, name: &str, pending: &PendingWork, version: u32) -> Option<CheckCommand> {
+        let is_overlapping = self.sink.installed(name).is_some_and(|it| it.version == version)
+            && self.sink.installed_ring(name).is_none()
+            && pending.has_other_live_version(Some(version));
+        if is_overlapping && self.is_known_instance() { self.sink.check_command(name) } else { None }
+    }
+}
+
+async fn run_all(checks: Vec<CheckCommand>) -> Result<(), String> {
+    for check in checks {
+        if let Err(error) = check.run().await {
+            return Err(format!("the application no longer passes its check: {error}"));
+        }
+    }
+    Ok(())
+}
+
+/// Waits until the check has passed for [`SETTLE_TIME`] without a failure. A failure after its timeout is final.
+async fn settle(check: &CheckCommand) -> Result<(), HookError> {
+    let started = Instant::now();
+    let mut passing_since = started;
+    loop {
+        sleep(SETTLE_INTERVAL).await;
+        let is_last = passing_since.elapsed() >= SETTLE_TIME;
+        match check.run().await {
+            Ok(()) if is_last => return Ok(()),
+            Ok(()) => {}
+            Err(error) if started.elapsed() >= check.timeout => return Err(error),
+            Err(_) => passing_since = Instant::now() + SETTLE_INTERVAL,
+        }
+    }
+}
