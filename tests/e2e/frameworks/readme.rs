@@ -2,6 +2,7 @@
 
 use std::{
     path::Path,
+    sync::atomic::{AtomicUsize, Ordering},
     time::{Duration, Instant},
 };
 
@@ -15,6 +16,7 @@ const LIGHT_TRAFFIC: Duration = Duration::from_secs(2);
 
 struct Shop {
     replicas: Vec<(u16, Child)>,
+    request_count: AtomicUsize,
     adopter: Adopter,
     postgres: Postgres,
     /// The second command, as `adopt` printed it.
@@ -36,7 +38,13 @@ impl Shop {
              >>orders/settings.py; echo OWN_URL=postgres://app:{OLD_PASSWORD}@{address} >own.env"
         ));
         let output = node.run(&Adopter::command(&format!("postgres://app@{address}"), "--yes --name shop"));
-        Self { replicas: Vec::new(), exec: output.lines().next().unwrap().to_owned(), adopter, postgres }
+        Self {
+            replicas: Vec::new(),
+            request_count: AtomicUsize::new(0),
+            exec: output.lines().next().unwrap().to_owned(),
+            adopter,
+            postgres,
+        }
     }
 
     /// Starts a replica that needs `restart_seconds` until it listens again.
@@ -52,9 +60,10 @@ impl Shop {
         assert_eq!(eventually("the replica to serve", WITHIN, async || request(port).await).await, "app");
     }
 
-    /// Tries each replica in turn, as a load balancer does. Returns the database user that served the request.
+    /// Spreads requests over the replicas that answer, as a load balancer does. Returns the database user that served the request.
     async fn request(&self) -> Option<String> {
-        for (port, _) in &self.replicas {
+        let first = self.request_count.fetch_add(1, Ordering::Relaxed) % self.replicas.len();
+        for (port, _) in self.replicas[first..].iter().chain(&self.replicas[..first]) {
             if let Ok(user) = request(*port).await {
                 return Some(user);
             }
