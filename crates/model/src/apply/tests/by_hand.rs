@@ -5,7 +5,7 @@ use super::machine::{Machine, adopt, consumer, credential, identity, schedule, s
 use crate::{
     command::{
         AbortRotation, AnnounceNode, ConfirmStep, PutConsumer, PutCredential, PutTarget, RaiseLevel,
-        ReportReachable,
+        RecordDeparture, ReportReachable,
     },
     finding::Kind,
     level::Level,
@@ -88,6 +88,25 @@ fn a_person_checks_the_gate_before_disabling_the_old_value() {
     let (mut machine, id) = published_to_gate();
     finish_overlap(&mut machine, id);
     assert_instruction(&machine, "check that requests through gate `edge` succeed");
+}
+
+#[test]
+fn only_the_person_who_supplied_a_value_exposes_it_by_leaving() {
+    for (leaver, is_exposed) in [("Bob", true), ("carol", false)] {
+        let mut machine = manual_machine();
+        let id = machine.trigger();
+        let reserved = StepOutcome::Reserved { principal: "shop".into(), foreign_keys: Vec::new() };
+        machine.attempt(Job::Rotation(id), Step::Prepare, reserved);
+        machine.ok_by("bob", confirm(id, Some("key-2")));
+        machine.perform(id, &[Step::Publish]);
+        machine.wait_until(machine.rotation(id).drain_until.unwrap());
+        machine.ok_by("carol", confirm(id, None));
+
+        machine.ok(RecordDeparture { owner: leaver.into(), has_left: true, reason: "resigned".into() });
+        assert_eq!(!findings_of(&machine, Kind::SecretExposed).is_empty(), is_exposed, "{leaver}");
+        let next = machine.state.credentials().values().find_map(|credential| credential.rotation);
+        assert_eq!(next.is_some_and(|next| next != id), is_exposed, "{leaver}");
+    }
 }
 
 #[test]
