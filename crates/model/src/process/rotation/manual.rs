@@ -89,6 +89,9 @@ impl Apply for ConfirmStep {
         };
         loop {
             state.finish_rotation_step(self.id, &outcome)?;
+            if matches!(outcome, StepOutcome::Issued { .. }) {
+                state.record_supplier(self.id, actor);
+            }
             match state.pending_manual_step(job) {
                 Some(Step::Verify | Step::Sever | Step::ProveRefused) => {
                     outcome = StepOutcome::Done { note: note.clone() };
@@ -153,6 +156,17 @@ impl State {
             text.to_owned()
         };
         (param, text)
+    }
+
+    /// A person who supplies a rotation's new value knows it as well as one who has read it.
+    fn record_supplier(&mut self, id: RotationId, person: &str) {
+        if self.level() < Level::SIXTH {
+            return;
+        }
+        let Some(rotation) = self.rotations().get(&id) else { return };
+        if let Some(version) = rotation.to {
+            self.record_read_by_person(&rotation.credential.clone(), version, person);
+        }
     }
 
     fn awaits_store_check(&self, job: Job) -> bool {
