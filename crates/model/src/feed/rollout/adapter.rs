@@ -61,16 +61,9 @@ impl State {
             return Vec::new();
         }
         let condition = self.condition_of_old_values(consumer, instance, turn.revision);
-        let mut fleet = self.fleet_of(consumer, self.now());
-        let index = self.instances_of(&consumer.name).position(|(name, _)| name == instance);
-        if condition != ValueCondition::Working || index.is_some_and(|it| fleet.instances[it].may_restart()) {
-            return Vec::new();
-        }
-        let is_turn_free = index.is_none_or(|index| {
-            request_turn(&mut fleet, index, condition);
-            fleet.instances[index].may_restart()
-        });
-        if !is_turn_free {
+        let is_proposed =
+            self.turn_from_budget(consumer, instance, turn.revision) == SwitchPermission::WithTurn;
+        if condition != ValueCondition::Working || !is_proposed {
             return Vec::new();
         }
         self.credentials_awaiting_receipt(consumer, instance)

@@ -168,22 +168,13 @@ impl ReportInstanceState {
     }
 
     /// The new versions that have to be tested before this report is proposed, because it may earn a restart with them.
+    /// That is possible even while no turn is free, because another instance's report can be committed first.
     #[must_use]
     pub fn logins_to_test<'a>(&self, state: &'a State, now: Time) -> Vec<&'a Version> {
-        let condition = self.condition(state);
-        if !self.report.wants_restart || condition != ValueCondition::Working {
-            return Vec::new();
-        }
-        let index = state.instances_of(&self.consumer).position(|(name, _)| name == self.instance);
-        let Some((consumer, index)) = state.consumers().get(&self.consumer).zip(index) else {
-            return Vec::new();
-        };
-        let mut fleet = state.fleet_of(consumer, state.now());
-        if !fleet.accepts(index, self.report) {
-            return Vec::new();
-        }
-        fleet.report(index, self.report, condition);
-        if !fleet.instances[index].may_restart() {
+        let may_earn_restart = self.report.wants_restart
+            && self.condition(state) == ValueCondition::Working
+            && self.is_news(state);
+        if !may_earn_restart {
             return Vec::new();
         }
         self.outdated_credentials(state).filter_map(|name| state.new_login_to_test(name, now)).collect()

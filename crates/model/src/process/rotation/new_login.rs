@@ -48,7 +48,7 @@ impl State {
         self.has_instance_waiting_for(consumer, new).then_some((at, reason))
     }
 
-    /// The version to test before an instance gets a turn that the restart budget would grant.
+    /// The version to test before a request for a turn is proposed.
     pub(crate) fn new_login_to_test(&self, credential: &CredentialName, now: Time) -> Option<&Version> {
         let (rotation, new) = self.new_login_of(credential)?;
         let last = self.login_checks().get(&(credential.clone(), new.number));

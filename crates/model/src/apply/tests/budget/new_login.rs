@@ -85,9 +85,20 @@ impl Rollout {
 fn the_new_login_is_tested_before_each_turn() {
     let mut rollout = Rollout::rotating(3, &["a", "b", "c"]);
     assert!(rollout.is_tested_for("a", Span(0)) && rollout.may_restart("a"));
-    assert!(!rollout.is_tested_for("b", Span(0)), "no turn is free");
+    assert!(!rollout.may_restart("b"));
+    assert!(!rollout.is_tested_for("b", Span(0)), "a repeated request for a turn that is taken");
     rollout.report("a", Serving, 2, false);
     assert!(rollout.is_tested_for("b", Span(0)));
+}
+
+#[test]
+fn the_new_login_is_tested_if_a_concurrent_report_could_free_the_turn() {
+    // After the publication, each instance has to report again, so neither sees the other as serving.
+    let mut rollout = Rollout::serving(Machine::alternating(), 2, &["a", "b"]);
+    rollout.publish(&[]);
+    let is_tested = rollout.is_tested_for("b", Span(0));
+    assert!(!rollout.may_restart("a") && rollout.may_restart("b"));
+    assert!(is_tested);
 }
 
 #[test]
