@@ -17,6 +17,7 @@ async fn a_grant_leaves_no_way_in_and_no_outage_or_else_a_finding() {
              CREATE ROLE reports ADMIN repair"
         ),
         "CREATE DATABASE shop OWNER app",
+        "CREATE DATABASE closed",
         "ALTER SYSTEM SET max_prepared_transactions = 4",
     ] {
         admin.batch_execute(statements).await.unwrap();
@@ -291,6 +292,14 @@ fn list_incidents() -> Vec<Incident> {
         Incident {
             name: "prepare a change of the own password",
             statements: "BEGIN; ALTER ROLE CURRENT_USER PASSWORD 'chosen'; PREPARE TRANSACTION 'own'",
+            ..Incident::default()
+        },
+        Incident {
+            name: "work in a database that Revolve cannot enter",
+            statements: "SELECT 1",
+            by_superuser: "REVOKE CONNECT ON DATABASE closed FROM PUBLIC; GRANT CREATE ON DATABASE closed TO repair",
+            leftovers: &["GRANT CONNECT ON DATABASE \"closed\" TO \"revolve\""],
+            cleanup: &["DROP DATABASE closed"],
             ..Incident::default()
         },
         Incident {

@@ -4,12 +4,16 @@ use super::{
     Machine,
     access::token,
     findings::{finding_objects, findings_of},
-    machine::{alternating, credential, single},
+    machine::{adopt, alternating, credential, single},
     name,
 };
 use crate::{
+    Actor,
     access::token::Role,
-    command::{IssueToken, PauseSchedule, RaiseLevel, RecordDeparture, RecordSecretRead},
+    command::{
+        IssueToken, PauseSchedule, PutCredential, RaiseLevel, RecordDeparture, RecordSecretRead,
+        StampedCommand,
+    },
     finding::Kind,
     level::Level,
     process::{attempt::Step, rotation::RotationCause},
@@ -19,6 +23,18 @@ fn machine() -> Machine {
     let mut machine = Machine::with_credential(single());
     machine.ok(RaiseLevel { to: Level::NEWEST });
     machine
+}
+
+#[test]
+fn a_person_who_supplied_an_adopted_value_knows_it() {
+    let mut machine = Machine::with_target();
+    machine.ok(RaiseLevel { to: Level::NEWEST });
+    machine.ok(token("eve", Role::Operator));
+    let put = PutCredential { adopt: Some(adopt(&single())), ..credential("orders-db", single()) };
+    let actor = Actor { token: Some("eve".into()), .."eve".into() };
+    machine.state.apply(&StampedCommand { at: machine.now, actor, command: put.into() }).unwrap();
+    machine.ok(RecordDeparture { owner: "eve".into(), has_left: true, reason: "resigned".into() });
+    assert_eq!(finding_objects(&machine, Kind::SecretExposed), ["credential/orders-db"]);
 }
 
 fn read(machine: &mut Machine, version: u32) {

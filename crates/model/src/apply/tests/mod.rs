@@ -45,6 +45,7 @@ mod keys;
 mod labels;
 mod lasting;
 mod lease;
+mod ledger_replay;
 mod legacy;
 mod levels;
 mod lifetime;

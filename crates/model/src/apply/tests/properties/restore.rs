@@ -8,6 +8,7 @@ use crate::{
     RestoreParams, State, StateLoader, StatePart,
     command::{Command, ConfirmRestore, StampedCommand, Tick},
     ledger::{FeedRecord, LedgerChainError, LedgerEntry},
+    level::Level,
     name::NodeId,
     process::grant::GrantStage,
     resource::credential::VersionState,
@@ -75,6 +76,7 @@ proptest! {
         let mut state = restored(backup.clone(), &entries, now);
         check_versions(&truth, &state);
         check_other_tables(&truth, &backup, &state);
+        check_pauses(&truth, &backup, &state);
         state.assert_derived();
         // A node that starts while nothing may fire, and reads its state piece by piece.
         load_in_parts(&state, 5).assert_derived();
@@ -143,6 +145,15 @@ fn check_versions(truth: &State, state: &State) {
             state.versions_of(&credential.name).filter(|version| version.state == VersionState::Active);
         let active: Vec<u32> = active.map(|version| version.number).collect();
         assert_eq!(active, credential.current.into_iter().collect::<Vec<_>>());
+    }
+}
+
+fn check_pauses(truth: &State, backup: &State, state: &State) {
+    if backup.level() < Level::SIXTH {
+        return;
+    }
+    for (name, restored) in state.schedules().iter() {
+        assert_eq!(restored.paused, truth.schedules().get(name).unwrap().paused, "the pause of `{name}`");
     }
 }
 

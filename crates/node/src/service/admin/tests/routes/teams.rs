@@ -412,6 +412,15 @@ async fn a_sign_in_keeps_its_limits_until_they_are_removed_explicitly() {
 }
 
 #[tokio::test]
+async fn a_renamed_group_does_not_lose_its_limits() {
+    let estate = two_teams().await;
+    let mut renamed = v1::SignIn { limits: None, ..sign_in(&estate) };
+    let role = renamed.roles.remove("shop-leads").unwrap();
+    renamed.roles.insert("shop-managers".into(), role);
+    assert_refused(estate.apply("admin", vec![renamed.into()]).await, "`shop-managers`");
+}
+
+#[tokio::test]
 async fn a_person_in_several_groups_has_each_role_only_within_its_limits() {
     let estate = two_teams().await;
     // The groups, and the teams for which they may declare resources and approve grants.
