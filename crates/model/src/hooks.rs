@@ -288,6 +288,12 @@ pub(crate) fn is_used_by_person(state: &State, token: &str) -> bool {
     state.is_held_by_person(token)
 }
 
+/// Whether the token of this name is revoked when its principal leaves.
+pub(crate) fn ends_with_departure(state: &State, token: &str) -> bool {
+    let token = token.parse().ok().and_then(|name| state.tokens().get(&name));
+    token.is_some_and(|token| state.is_personal_token(token))
+}
+
 pub(crate) fn is_same_person(state: &State, one: &str, other: &str) -> bool {
     state.is_same_person(one, other)
 }

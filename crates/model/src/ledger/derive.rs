@@ -18,9 +18,11 @@ use crate::{
     level::Level,
     process::{attempt::StepProgress, grant::Grant},
     resource::{
+        activity::IdentityActivity,
         consumer::Consumer,
         credential::{Credential, Version},
         generation::Generation,
+        schedule::Schedule,
     },
 };
 
@@ -100,9 +102,16 @@ impl State {
         self.collect_certificate_facts(&mut facts);
         // `collect_consumer_facts` handles consumers, because it records more than their removal.
         for kind in ResourceKind::ALL.into_iter().filter(|kind| *kind != ResourceKind::Consumer) {
-            facts.extend(self.take_removals(kind).into_iter().map(|name| LedgerFact::Removed { kind, name }));
+            if kind == ResourceKind::Schedule {
+                self.collect_schedule_facts(&mut facts);
+            } else {
+                facts.extend(
+                    self.take_removals(kind).into_iter().map(|name| LedgerFact::Removed { kind, name }),
+                );
+            }
         }
         self.collect_consumer_facts(&mut facts);
+        self.collect_reads(&mut facts);
         self.collect_declarations(&mut facts);
         hooks::add_ledger_facts(self, LedgerPoint::AfterDeclarations, &mut facts);
         for (key, old) in self.take_previous_rows::<RestoreRecord>() {
@@ -128,6 +137,44 @@ impl State {
             !resource.is_empty() && self.generation_of(resource) > old.as_ref().map_or(0, |old| old.number)
         });
         facts.extend(declared.map(|(resource, _)| LedgerFact::Declared(resource.into())));
+    }
+
+    /// A restore that resumed a paused schedule would rotate a login whose application cannot switch.
+    fn collect_schedule_facts(&mut self, facts: &mut Vec<LedgerFact>) {
+        for (schedule, old) in self.take_previous_rows::<Schedule>() {
+            let Some(old) = old else { continue };
+            let Some(new) = self.schedules().get(&schedule) else {
+                facts.push(LedgerFact::Removed { kind: ResourceKind::Schedule, name: schedule.to_string() });
+                continue;
+            };
+            let has_same_pause = (&old.paused, old.paused_until) == (&new.paused, new.paused_until);
+            if self.level() < Level::SIXTH || has_same_pause {
+                continue;
+            }
+            facts.push(match new.paused.clone() {
+                Some(reason) => LedgerFact::Paused { schedule, reason, until: new.paused_until },
+                None => LedgerFact::Resumed { schedule, next: new.next },
+            });
+        }
+    }
+
+    fn collect_reads(&mut self, facts: &mut Vec<LedgerFact>) {
+        let changed = self.take_previous_rows::<IdentityActivity>();
+        if self.level() < Level::SIXTH {
+            return;
+        }
+        for (identity, old) in changed {
+            let Some(new) = self.identity_activities().get(&identity) else { continue };
+            for (credential, people) in &new.read_by {
+                let before = old.as_ref().and_then(|old| old.read_by.get(credential));
+                for (person, &version) in people {
+                    if before.and_then(|before| before.get(person)) != Some(&version) {
+                        let (credential, person) = (credential.clone(), person.clone());
+                        facts.push(LedgerFact::Seen { credential, version, person });
+                    }
+                }
+            }
+        }
     }
 
     fn collect_token_facts(&mut self, facts: &mut Vec<LedgerFact>) {

@@ -17,7 +17,7 @@ use crate::{
     feed::event::{Event, ReasonCode, Revocation},
     hooks::{Departure, DirectoryUser, LeakSubject},
     level::Level,
-    name::{ConsumerName, CredentialName, TokenName},
+    name::{ConsumerName, CredentialName, ScheduleName, TokenName},
     process::grant::Grant,
     resource::{ResourceKind, credential::Version},
     sealed::Fingerprint,
@@ -193,6 +193,23 @@ pub enum LedgerFact {
     Declared(String),
     /// An incident was opened for this value.
     Leaked(LeakSubject),
+    /// A schedule was paused. This variant and the next two require feature level 6.
+    Paused {
+        schedule: ScheduleName,
+        reason: String,
+        until: Option<Time>,
+    },
+    /// A schedule's pause has ended, and its next regular run is at `next`.
+    Resumed {
+        schedule: ScheduleName,
+        next: Option<Time>,
+    },
+    /// A person, named in lower case, has read or supplied a version's value.
+    Seen {
+        credential: CredentialName,
+        version: u32,
+        person: String,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -229,6 +246,8 @@ impl LedgerFact {
             Self::NodeRevoked(revoked) => format!("node/{}", revoked.node),
             Self::Fingerprints { subject, .. } | Self::Leaked(subject) => subject.to_string(),
             Self::Declared(resource) => resource.clone(),
+            Self::Paused { schedule, .. } | Self::Resumed { schedule, .. } => format!("schedule/{schedule}"),
+            Self::Seen { credential, version, .. } => format!("version/{credential}@{version}"),
         }
     }
 
@@ -256,6 +275,9 @@ impl LedgerFact {
             Self::Fingerprints { .. } => "fingerprinted".to_owned(),
             Self::Declared(_) => "declared".to_owned(),
             Self::Leaked(_) => "leaked".to_owned(),
+            Self::Paused { .. } => "paused".to_owned(),
+            Self::Resumed { .. } => "resumed".to_owned(),
+            Self::Seen { person, .. } => format!("seen by {person}"),
         }
     }
 
@@ -280,6 +302,9 @@ impl LedgerFact {
             | Self::Fingerprints { .. }
             | Self::Declared(_)
             | Self::Leaked(_)
+            | Self::Paused { .. }
+            | Self::Resumed { .. }
+            | Self::Seen { .. }
             | Self::Restored { .. } => None,
         }
     }
@@ -304,6 +329,9 @@ impl LedgerFact {
             | Self::Fingerprints { .. }
             | Self::Declared(_)
             | Self::Leaked(_)
+            | Self::Paused { .. }
+            | Self::Resumed { .. }
+            | Self::Seen { .. }
             | Self::Restored { .. } => None,
         }
     }

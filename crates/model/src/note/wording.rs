@@ -139,7 +139,10 @@ pub(super) const WORDING: &[(NoteCode, &str)] = &[
         "Applications may have the only copy of that key, so save it before you close this finding. Until \
          then, they keep their keys and rotations wait.",
     ),
-    (NoteCode::RemoveAtTarget, "Its target may still accept it for `{principal}`, so remove it there."),
+    (
+        NoteCode::RemoveAtTarget,
+        "Its target may still accept it for `{principal}`, so remove it there once no application uses it.",
+    ),
     (
         NoteCode::IncidentLost,
         "The secret `{subject}` has leaked, and a restore has lost the record of that incident. Check that \
@@ -259,7 +262,8 @@ pub(super) const WORDING: &[(NoteCode, &str)] = &[
     (
         NoteCode::PersonLeft,
         "`{person}` has left, and Revolve has ended any personal tokens and break-glass grants that they had \
-         (tokens: {tokens}, grants: {ended_grants}). Check what other access they had.",
+         (tokens: {tokens}, grants: {ended_grants}). Check what other access they had, and replace any \
+         administrative secret of a target or store that they supplied.",
     ),
     (
         NoteCode::TokensKept,

@@ -44,6 +44,7 @@ pub struct IdentityActivity {
 impl Row for IdentityActivity {
     type Key = IdentityName;
     const TAG: u8 = 75;
+    const IN_LEDGER: bool = true;
 
     /// The identities whose credentials have been read.
     fn is_marked(&self) -> bool {
@@ -261,6 +262,16 @@ impl State {
                     .extend(earlier.map(|number| (credential.clone(), person.to_lowercase(), number)));
             }
         });
+    }
+
+    /// A person who adopts a value knows it as well as one who has read it.
+    pub(crate) fn record_adopter(&mut self, credential: &CredentialName, version: u32, actor: &Actor) {
+        if self.level() < Level::SIXTH {
+            return;
+        }
+        if actor.token.as_deref().is_some_and(|token| hooks::ends_with_departure(self, token)) {
+            self.record_read_by_person(credential, version, &actor.principal);
+        }
     }
 
     /// Records which consumer reads a credential. Raises a finding if a different consumer has read it before.

@@ -213,7 +213,7 @@ impl Apply for PutCredential {
         scopes
     }
 
-    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
         let workloads = state.check_credential(self)?;
         let old = state.resource.credentials.get(&self.name);
         if let Some(old) = old {
@@ -266,6 +266,9 @@ impl Apply for PutCredential {
             hooks::announce(state, CoreEvent::StoreAdded(&self.name));
         }
         hooks::announce(state, CoreEvent::CredentialWritten(self));
+        if let Some(adopt) = &self.adopt {
+            state.record_adopter(&self.name, adopt.version, actor);
+        }
 
         state.reevaluate_selectors(&self.name);
         hooks::announce(state, CoreEvent::CredentialDeclared { put: self, controls_changed });

@@ -3,8 +3,8 @@
 //! - The ledger must continue the backup's chain. Consumers' records of the feed are replayed after it.
 //! - Secrets come from the backup or a surviving data directory. A current version without one is recorded as lost. A
 //!   grant without one has its login retired.
-//! - For each credential that the replay affects, open rotations are aborted. Its other versions are retired, or
-//!   reported as unproven if their secret is missing. The tainted keys of a key ring are kept.
+//! - For each credential that the replay affects, open rotations are aborted. A version that was only replaced gets a
+//!   new overlap. The others are retired, or reported as unproven if their secret is missing.
 //! - Counters skip ahead, so that numbers issued after the backup are not reused.
 //! - The cluster only observes until an operator confirms the restore: probes run, but nothing changes at targets or
 //!   stores. Scheduled runs that were missed by then follow their schedule's `misfire` policy.
@@ -17,7 +17,7 @@ use crate::{
     Actor, State,
     apply::{Apply, check, refuse},
     command::{RaiseLevel, StampedCommand},
-    feed::event::{Event, ReasonCode},
+    feed::event::Event,
     hooks::{self, CoreEvent},
     ledger::{
         ConsumerCursor, FeedRecord, LastBackup, LedgerChainError, LedgerEntry, LedgerFact, LedgerHead,
@@ -25,17 +25,13 @@ use crate::{
     },
     level::Level,
     name::CredentialName,
-    note::note,
     outcome::{CommandEffect, CommandOutcome},
-    process::{
-        attempt::StepProgress,
-        grant::{Grant, GrantEnd, GrantStage},
-        rotation::{Rotation, RotationCause, RotationOrder, RotationStage},
-    },
+    process::grant::{Grant, GrantEnd, GrantStage},
     refusal::Code,
     resource::{
         ResourceKind,
         credential::{Version, VersionState},
+        schedule::Schedule,
     },
     sealed::Ciphertext,
     stored,
@@ -52,6 +48,7 @@ mod lost_keys;
 mod lost_users;
 mod replay;
 mod undo;
+mod versions;
 mod withholding;
 
 pub use continuous::{ArchiveWait, BackupPoint, BackupProgress, BackupStep, RecordBackupProgress};
@@ -366,6 +363,19 @@ impl State {
             }
             LedgerFact::Declared(resource) => drop(summary.declarations.insert(resource)),
             LedgerFact::Leaked(subject) => drop(summary.leaks.insert(subject.to_string())),
+            LedgerFact::Paused { schedule, reason, until } => {
+                if let Some(row) = self.schedules().get(&schedule).cloned() {
+                    self.write_schedule(Schedule { paused: Some(reason), paused_until: until, ..row });
+                }
+            }
+            LedgerFact::Resumed { schedule, next } => {
+                if let Some(row) = self.schedules().get(&schedule).cloned() {
+                    self.write_schedule(Schedule { paused: None, paused_until: None, next, ..row });
+                }
+            }
+            LedgerFact::Seen { credential, version, person } => {
+                self.record_read_by_person(&credential, version, &person);
+            }
             LedgerFact::Cursors(cursors) => cursors.iter().for_each(|cursor| self.replay_cursor(cursor)),
             LedgerFact::Restored { next_revision, .. } => self.advance_revision_to(next_revision),
             LedgerFact::Certificate(certificate) => self.write_restored_certificate(certificate),
@@ -414,100 +424,6 @@ impl State {
             consumer.waived.retain(|revision| *revision > enforced);
             consumer.failed.retain(|revision, _| *revision > enforced);
         });
-    }
-
-    /// Reconciles a credential named in the ledger: revokes its live versions other than the current one, records a
-    /// current version without a secret as lost, and starts a rotation that retires the revoked ones.
-    fn reconcile_restored_credential(&mut self, credential: &CredentialName, summary: &mut ReplaySummary) {
-        self.abort_open_rotations(credential);
-        let now = self.now();
-        let current = self.credentials().get(credential).and_then(|credential| credential.current);
-        let mut retiring = Vec::new();
-        let versions: Vec<Version> = self.versions_of(credential).cloned().collect();
-        for version in versions {
-            let number = version.number;
-            let is_current = current == Some(number) && version.state == VersionState::Active;
-            let state = match (version.state, &version.sealed) {
-                (VersionState::Destroyed, _) => continue,
-                (_, Some(_)) if is_current => continue,
-                (VersionState::Tainted, Some(_)) if self.is_key_ring(credential) => continue,
-                (_, Some(_)) => {
-                    retiring.push(number);
-                    VersionState::Revoked
-                }
-                // No refusal can be proved without the secret, so the version counts as destroyed and is reported.
-                (_, None) => {
-                    let list = if is_current { &mut summary.lost } else { &mut summary.unproven };
-                    list.push((credential.clone(), number));
-                    VersionState::Destroyed
-                }
-            };
-            self.update_version(&(credential.clone(), number), |version| {
-                version.state = state;
-                version.revoked.get_or_insert(now);
-            });
-            if is_current {
-                self.set_current_version(credential, None);
-                let lost = LostSecret { credential: credential.clone(), version: number, since: now };
-                self.restore.lost.put(credential.clone(), lost);
-            }
-        }
-        let is_active = |number: u32| {
-            let version = self.versions().get(&(credential.clone(), number));
-            version.is_some_and(|version| version.state == VersionState::Active)
-        };
-        if current.is_some_and(|number| !is_active(number)) {
-            self.set_current_version(credential, None);
-        }
-        summary.to_retire.extend(retiring.iter().map(|number| (credential.clone(), *number)));
-        if !self.resume_ring_drain(credential, &retiring) {
-            self.restart_retirement(credential, retiring);
-        }
-    }
-
-    /// Aborts the rotations that were in progress in the backup. They have since advanced or been reversed.
-    fn abort_open_rotations(&mut self, credential: &CredentialName) {
-        let open: Vec<_> = self
-            .rotations()
-            .values()
-            .filter(|rotation| rotation.credential == *credential && !rotation.stage.is_terminal())
-            .cloned()
-            .collect();
-        for mut rotation in open {
-            self.add_history_entry(&mut rotation, note!(EndedByRestore));
-            (rotation.stage, rotation.ended) = (RotationStage::Aborted, Some(self.now()));
-            rotation.progress = StepProgress::default();
-            (rotation.job_wait_until, rotation.deferred_until) = (None, None);
-            self.write_restored_rotation(rotation);
-        }
-        self.detach_rotations(credential, |_| true);
-    }
-
-    fn restart_retirement(&mut self, credential: &CredentialName, retiring: Vec<u32>) {
-        if retiring.is_empty() {
-            return;
-        }
-        let Some(stored) = self.credentials().get(credential) else { return };
-        let needs_replacement =
-            |number: &u32| self.revocation_reason_of(credential, *number).needs_replacement();
-        let needs_new_version = stored.current.is_none()
-            && !self.is_withdrawn(credential)
-            && (self.lost().contains(credential) || retiring.iter().any(needs_replacement));
-        let order = if needs_new_version { RotationOrder::RevokeFirst } else { RotationOrder::RevokeOnly };
-        let policy = self.rotation_policy_of(credential);
-        let id = self.start_rotation(credential, RotationCause::Revoked, order, policy);
-        if let Some(rotation) = self.rotations().get(&id).cloned() {
-            self.write_restored_rotation(Rotation { retiring, ..rotation });
-        }
-    }
-
-    /// The reason in the event that announced the revocation, or `Superseded` if the feed has no such event.
-    fn revocation_reason_of(&self, credential: &CredentialName, version: u32) -> ReasonCode {
-        let revoked_revision =
-            self.versions().get(&(credential.clone(), version)).and_then(|version| version.revoked_revision);
-        revoked_revision
-            .and_then(|revision| self.events().get(&revision))
-            .map_or(ReasonCode::Superseded, |event| event.reason)
     }
 
     /// Ends a grant named in the ledger if its secret is not in the backup.

@@ -2,7 +2,7 @@
 //! the objects of those roles with their privileges.
 
 use futures::try_join;
-use postgres_protocol::escape::escape_literal;
+use postgres_protocol::escape::{escape_identifier, escape_literal};
 use provider_sdk::{
     Fault, PreflightIssue, TEMPORARY_PREFIX,
     access_report::{ANYONE, AccessFact, AccessQuery, AccessReport, INEXACT_KEY_SUFFIX, PASSWORD_KEY_PREFIX},
@@ -74,7 +74,13 @@ impl PostgresProvider {
             match primary.connector.open_admin_session(&self.admin, Some(database)).await {
                 Ok(session) => facts.extend(read_database_facts(&session, request).await?),
                 Err(fault) if fault.class.is_transient() => return Err(fault),
-                Err(fault) => gaps.push(format!("the objects in database `{database}`: {}", fault.message)),
+                Err(fault) => {
+                    gaps.push(format!("the objects in database `{database}`: {}", fault.message));
+                    // A lease would repeat this finding for every job.
+                    if request.is_thorough {
+                        facts.push(unread_database(database, &self.admin.principal));
+                    }
+                }
             }
         }
         if abilities.databases.len() > MAX_DATABASES {
@@ -95,6 +101,19 @@ impl PostgresProvider {
             warnings,
             gaps,
         })
+    }
+}
+
+fn unread_database(database: &str, admin: &str) -> AccessFact {
+    AccessFact {
+        key: None,
+        description: format!("Revolve could not check what was changed in database `{database}`"),
+        advice: format!(
+            "check its privileges and functions yourself, and let Revolve connect there: `GRANT CONNECT ON DATABASE {} TO {}`",
+            escape_identifier(database),
+            escape_identifier(admin)
+        ),
+        beneficiaries: vec![ANYONE.to_owned()],
     }
 }
 

@@ -248,6 +248,9 @@ fn withdraws_access(fact: &LedgerFact) -> bool {
         | LedgerFact::Returned { .. }
         | LedgerFact::TokenRefreshed(_)
         | LedgerFact::Fingerprints { .. }
+        | LedgerFact::Paused { .. }
+        | LedgerFact::Resumed { .. }
+        | LedgerFact::Seen { .. }
         | LedgerFact::Declared(_) => false,
     }
 }

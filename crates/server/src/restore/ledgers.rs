@@ -202,6 +202,9 @@ pub(super) fn last_revision(newest: &LedgerSource, head: LedgerHead) -> Result<u
             | LedgerFact::Fingerprints { .. }
             | LedgerFact::Declared(_)
             | LedgerFact::Leaked(_)
+            | LedgerFact::Paused { .. }
+            | LedgerFact::Resumed { .. }
+            | LedgerFact::Seen { .. }
             | LedgerFact::Cursors(_) => {}
         }
     }

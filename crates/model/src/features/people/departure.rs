@@ -4,9 +4,8 @@
 //!   has recorded or confirmed.
 //! - Personal tokens and unsealed break-glass grants are revoked. Machine tokens and tokens that the person issued keep
 //!   working, and a finding lists them. A departure that would revoke the last non-expiring admin token is refused.
-//! - A person knows a secret if they read a version that is still live or supplied it in a manual rotation, or if they
-//!   own a login that has not been rotated yet. No rotation starts during a pause, a hold, a rotation exception or an
-//!   unconfirmed restore.
+//! - A person knows a secret if they read or supplied a version that is still live, or own a login that has not been
+//!   rotated yet. No rotation starts during a pause, a hold, a rotation exception or an unconfirmed restore.
 
 use serde::{Deserialize, Serialize};
 

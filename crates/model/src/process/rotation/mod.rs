@@ -30,6 +30,7 @@ mod places;
 mod reorder;
 mod replay;
 mod replica_session;
+mod restored;
 mod revert;
 mod scheduled;
 mod stores;

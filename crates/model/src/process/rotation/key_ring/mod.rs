@@ -201,29 +201,6 @@ impl State {
         rotation.ring.is_some() && (rotation.published_revision.is_some() || is_in_store)
     }
 
-    /// After a restore, announces the current key again and drains the older ones, which tokens or data may still need.
-    /// Returns whether there are such keys.
-    pub(crate) fn resume_ring_drain(&mut self, name: &CredentialName, revoked: &[u32]) -> bool {
-        use RotationStage::{Distribute, Install, Prepare, ProveRefused, Retire, Verify};
-        let current =
-            self.credentials().get(name).filter(|row| self.has_key_ring(row)).and_then(|row| row.current);
-        let is_older =
-            |version: &&Version| version.state.is_live() && current.is_some_and(|n| n != version.number);
-        let Some(older) = self.versions_of(name).rfind(is_older).map(|version| version.number) else {
-            return false;
-        };
-        let (cause, policy) = (super::RotationCause::Revoked, self.rotation_policy_of(name));
-        let id = self.start_rotation(name, cause, RotationOrder::RevokeFirst, policy);
-        self.rotation.rotations.update(&id, |rotation| {
-            let unneeded: &[RotationStage] = if revoked.is_empty() { &[Retire, ProveRefused] } else { &[] };
-            let skipped = [Prepare, Install, Distribute, Verify].into_iter().chain(unneeded.iter().copied());
-            rotation.completed_stages = skipped.fold(rotation.completed_stages, CompletedStages::with);
-            rotation.stage = rotation.order.next_stage(rotation.completed_stages);
-            (rotation.from, rotation.to, rotation.retiring) = (Some(older), current, revoked.to_vec());
-        });
-        true
-    }
-
     fn announce_key(&mut self, rotation: &Rotation, kind: EventKind, version: u32) -> Option<u64> {
         let subject = EventSubject::Version { credential: rotation.credential.clone(), version };
         let reason = if kind == EventKind::CredentialStaged {

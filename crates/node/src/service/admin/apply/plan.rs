@@ -237,7 +237,18 @@ impl ResourceParser<'_> {
         let mut put = PutSignIn::from_request(wire)?;
         // A file without `limits` keeps the stored ones, or the limited groups would get their role for every team.
         if keeps_limits && let Some(old) = self.state.sign_ins().get(&put.name) {
-            put.limits = old.limits.iter().filter(|it| put.roles.contains_key(&it.group)).cloned().collect();
+            let (kept, dropped): (Vec<_>, Vec<_>) =
+                old.limits.iter().cloned().partition(|it| put.roles.contains_key(&it.group));
+            let added = put.roles.keys().find(|group| !old.roles.contains_key(*group));
+            if let Some((removed, added)) = dropped.first().zip(added) {
+                let message = format!(
+                    "the limited group `{}` is removed, and the new group `{added}` would have no limit: write out the \
+                     limits that you want, or `[]` for none",
+                    removed.group
+                );
+                return Err(FieldError::new("limits", message).into());
+            }
+            put.limits = kept;
         }
         self.check_issuer(&put.issuer, &put.keys)?;
         let associated_data = SecretLocation::SignIn(put.name.clone()).associated_data();

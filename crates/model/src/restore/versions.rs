@@ -1,0 +1,142 @@
+//! Decides what becomes of a credential's versions after the ledger has been replayed on a backup.
+
+use super::ReplaySummary;
+use crate::{
+    State,
+    feed::event::ReasonCode,
+    hooks::{self, LeakSubject},
+    ledger::LostSecret,
+    level::Level,
+    name::{CredentialName, RotationId},
+    note::note,
+    process::{
+        attempt::StepProgress,
+        rotation::{Rotation, RotationCause, RotationOrder, RotationStage},
+    },
+    resource::credential::{Version, VersionState},
+};
+
+impl State {
+    /// Records a current version without a secret as lost, revokes the versions that no application may need, and starts
+    /// a rotation that ends all but the current one.
+    pub(super) fn reconcile_restored_credential(
+        &mut self,
+        credential: &CredentialName,
+        summary: &mut ReplaySummary,
+    ) {
+        let in_overlap = self.version_in_overlap(credential, summary);
+        self.abort_open_rotations(credential);
+        let now = self.now();
+        let current = self.credentials().get(credential).and_then(|credential| credential.current);
+        let mut retiring = Vec::new();
+        let versions: Vec<Version> = self.versions_of(credential).cloned().collect();
+        for version in versions {
+            let number = version.number;
+            let is_current = current == Some(number) && version.state == VersionState::Active;
+            let state = match (version.state, &version.sealed) {
+                (VersionState::Destroyed, _) => continue,
+                (_, Some(_)) if is_current => continue,
+                (VersionState::Tainted, Some(_)) if self.is_key_ring(credential) => continue,
+                _ if in_overlap == Some(number) => continue,
+                (_, Some(_)) => {
+                    retiring.push(number);
+                    VersionState::Revoked
+                }
+                // No refusal can be proved without the secret, so the version counts as destroyed and is reported.
+                (_, None) => {
+                    let list = if is_current { &mut summary.lost } else { &mut summary.unproven };
+                    list.push((credential.clone(), number));
+                    VersionState::Destroyed
+                }
+            };
+            self.update_version(&(credential.clone(), number), |version| {
+                version.state = state;
+                version.revoked.get_or_insert(now);
+            });
+            if is_current {
+                self.set_current_version(credential, None);
+                let lost = LostSecret { credential: credential.clone(), version: number, since: now };
+                self.restore.lost.put(credential.clone(), lost);
+            }
+        }
+        let is_active = |number: u32| {
+            let version = self.versions().get(&(credential.clone(), number));
+            version.is_some_and(|version| version.state == VersionState::Active)
+        };
+        if current.is_some_and(|number| !is_active(number)) {
+            self.set_current_version(credential, None);
+        }
+        summary.to_retire.extend(retiring.iter().map(|number| (credential.clone(), *number)));
+        if self.resume_overlap(credential, &retiring) {
+            return;
+        }
+        retiring.extend(in_overlap);
+        if let Some((id, number)) = self.restart_retirement(credential, retiring).zip(in_overlap) {
+            self.stop_before_retirement(id, number);
+        }
+    }
+
+    /// The version that the current one has replaced, if it has to keep working until its users have switched.
+    fn version_in_overlap(&self, name: &CredentialName, summary: &ReplaySummary) -> Option<u32> {
+        if self.level() < Level::SIXTH || self.is_key_ring(name) {
+            return None;
+        }
+        let credential = self.credentials().get(name).filter(|it| it.strategy.has_overlap())?;
+        let current = self.versions().get(&(name.clone(), credential.current?))?;
+        let known = || self.versions_of(name).filter(|it| it.sealed.is_some() && it.number != current.number);
+        let replaced = known().filter(|it| it.state == VersionState::Tainted).map(|it| it.number).max()?;
+        let is_exposed = summary.leaks.contains(&LeakSubject::Version(name.clone(), replaced).to_string())
+            || self.open_rotation_of(name).is_some_and(Rotation::replaces_exposed_value)
+            || hooks::is_exposed(self, credential);
+        // Without the current secret, the rotation waits for a person, and a revoked version must not wait with it.
+        let would_delay_revocation =
+            current.sealed.is_none() && known().any(|it| it.state == VersionState::Revoked);
+        (current.state == VersionState::Active && !is_exposed && !would_delay_revocation).then_some(replaced)
+    }
+
+    /// Aborts the rotations that were in progress in the backup. They have since advanced or been reversed.
+    fn abort_open_rotations(&mut self, credential: &CredentialName) {
+        let open: Vec<_> = self
+            .rotations()
+            .values()
+            .filter(|rotation| rotation.credential == *credential && !rotation.stage.is_terminal())
+            .cloned()
+            .collect();
+        for mut rotation in open {
+            self.add_history_entry(&mut rotation, note!(EndedByRestore));
+            (rotation.stage, rotation.ended) = (RotationStage::Aborted, Some(self.now()));
+            rotation.progress = StepProgress::default();
+            (rotation.job_wait_until, rotation.deferred_until) = (None, None);
+            self.write_restored_rotation(rotation);
+        }
+        self.detach_rotations(credential, |_| true);
+    }
+
+    fn restart_retirement(&mut self, credential: &CredentialName, retiring: Vec<u32>) -> Option<RotationId> {
+        if retiring.is_empty() {
+            return None;
+        }
+        let stored = self.credentials().get(credential)?;
+        let needs_replacement =
+            |number: &u32| self.revocation_reason_of(credential, *number).needs_replacement();
+        let needs_new_version = stored.current.is_none()
+            && !self.is_withdrawn(credential)
+            && (self.lost().contains(credential) || retiring.iter().any(needs_replacement));
+        let order = if needs_new_version { RotationOrder::RevokeFirst } else { RotationOrder::RevokeOnly };
+        let policy = self.rotation_policy_of(credential);
+        let id = self.start_rotation(credential, RotationCause::Revoked, order, policy);
+        if let Some(rotation) = self.rotations().get(&id).cloned() {
+            self.write_restored_rotation(Rotation { retiring, ..rotation });
+        }
+        Some(id)
+    }
+
+    /// The reason in the event that announced the revocation, or `Superseded` if the feed has no such event.
+    fn revocation_reason_of(&self, credential: &CredentialName, version: u32) -> ReasonCode {
+        let revoked_revision =
+            self.versions().get(&(credential.clone(), version)).and_then(|version| version.revoked_revision);
+        revoked_revision
+            .and_then(|revision| self.events().get(&revision))
+            .map_or(ReasonCode::Superseded, |event| event.reason)
+    }
+}
