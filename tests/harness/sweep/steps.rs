@@ -253,11 +253,12 @@ impl<'a> SweptCredential<'a> {
             }
             let keys = provider.issuer().list_keys(account).await.unwrap();
             for key in keys.iter().filter(|key| failure.contains(&format!("`{}`", key.id))) {
-                let login = Login::new(&key.id, Material::default());
-                if let Err(fault) = provider.retire(&RetireRequest { login: &login, survivor: None }).await {
-                    // Such a service does not delete its only active key.
-                    assert!(self.rules().keeps_last, "{fault}");
+                let is_last = provider.issuer().list_keys(account).await.unwrap().len() == 1;
+                if self.rules().keeps_last && is_last {
                     self.placeholder = Some(PlaceholderKey::Issued { id: key.id.clone() });
+                } else {
+                    let login = Login::new(&key.id, Material::default());
+                    provider.retire(&RetireRequest { login: &login, survivor: None }).await.unwrap();
                 }
             }
         }
