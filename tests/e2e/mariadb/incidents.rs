@@ -184,7 +184,7 @@ fn mariadb_incidents() -> Vec<Incident> {
         },
         Incident {
             name: "add a trigger to a table that a report reads",
-            statements: "CREATE TRIGGER noted BEFORE DELETE ON orders FOR EACH ROW SET @deleted = OLD.id",
+            statements: "CREATE TRIGGER if not exists noted BEFORE DELETE ON orders FOR EACH ROW SET @deleted = OLD.id",
             ends_during_report: true,
             review: &["`repair` is now the definer of trigger shop.noted"],
             ..Incident::default()

@@ -37,6 +37,12 @@ async fn a_value_is_found_after_erasure_key_rotation_and_restore() {
     stage.rotate().await;
     values.push((stage.secret().await.password, format!("{CREDENTIAL}@3")));
     run(&stage.cluster, "ledger export kept.ledger", 0);
+    // An export that is ahead of the cluster, as after a lossy restore, would never get another entry.
+    let ahead = stage.cluster.cli(["ledger", "export", "--after", "1000000"]);
+    assert!(
+        !ahead.status.success() && String::from_utf8_lossy(&ahead.stderr).contains("new file"),
+        "{ahead:?}"
+    );
     stage.cluster.kill_node(1);
     fs::remove_dir_all(stage.cluster.folder().join("node-1")).unwrap();
     // The exit code reports that the value of version 3 is lost. Only the ledger has its fingerprint.

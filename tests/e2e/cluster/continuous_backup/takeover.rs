@@ -34,6 +34,7 @@ async fn a_rehearsal_can_be_inspected_and_touches_nothing() {
     rehearsal.assert_refused("revolve credential check shop", "rehearsal");
     rehearsal.assert_refused(&format!("{CONFIRM} --force"), "rehearsal");
     rehearsal.assert_refused("revolve cluster snapshot save copy.backup --reason nightly", "rehearsal");
+    rehearsal.assert_refused("revolve ledger export copy.ledger", "rehearsal");
     assert_eq!(site.node.run(files), before);
 }
 
@@ -87,14 +88,14 @@ fn revoke_new_token(node: &SingleNode, name: &str) {
 
 #[tokio::test]
 async fn the_files_of_a_copy_do_not_undo_what_the_original_has_archived_since() {
-    for (flags, has_own_backup) in [("--rehearsal", false), ("", false), ("", true)] {
+    for has_own_backup in [false, true] {
         let mut site = BackedUpNode::start("tokenLifetime: 1s").await;
         let (backup, ledger) = (site.node.path("saved.backup"), site.node.path("copy.ledger"));
         let save = format!("revolve cluster snapshot save {} --reason nightly", backup.display());
         if !has_own_backup {
             site.node.run(&save);
         }
-        let (_server, copy) = restore_beside(&site, flags).await;
+        let (_server, copy) = restore_beside(&site, "").await;
         if has_own_backup {
             copy.run(&save);
         }

@@ -369,6 +369,25 @@ async fn a_subscription_follows_the_owners_and_the_plan_names_the_readers() {
 }
 
 #[tokio::test]
+async fn a_pattern_covers_neither_a_break_glass_role_nor_the_narrower_pattern_of_another_team() {
+    let estate = two_teams().await;
+    let mut target = erp(&estate, "erp", &TEAMS);
+    let access = |team: &str| v1::TeamAccess {
+        users: vec![if team == "shop" { "shop-*" } else { "shop-eu-*" }.into()],
+        ..Default::default()
+    };
+    target.teams = entries(&TEAMS, access);
+    estate.apply("admin", vec![target.into()]).await.unwrap();
+    let declare = |user| {
+        estate.apply("shop-ci", vec![team_identity("shop", "shop"), team_login(user, "shop", "erp").into()])
+    };
+    for user in ["shop-repair", "shop-eu-a"] {
+        assert_refused(declare(user).await, "without its current password");
+    }
+    declare("shop-a").await.unwrap();
+}
+
+#[tokio::test]
 async fn a_password_proves_nothing_where_the_target_accepts_any() {
     let estate = two_teams().await;
     estate.servers.lock().unwrap().trusted_users.extend(["job-billing", "shop-a"].map(String::from));
