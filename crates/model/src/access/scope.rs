@@ -242,7 +242,7 @@ impl ScopeCheck<'_> {
     }
 
     fn target_violation(&self, name: &TargetName, usage: TargetUse<'_>) -> Option<String> {
-        self.state.targets().get(name)?;
+        let target = self.state.targets().get(name)?;
         let identity = if let TargetUse::Declare(identity) | TargetUse::User(identity, _) = usage {
             identity
         } else {
@@ -256,7 +256,7 @@ impl ScopeCheck<'_> {
         let (is_allowed, action, entry) = match usage {
             TargetUse::Subscribe | TargetUse::Declare(_) => return None,
             TargetUse::User(_, user) => (
-                own.iter().any(|team| matches_any(&team.users, user)),
+                own.iter().any(|team| team.may_take_over(user, &teams, &target.break_glass_roles)),
                 format!("takes over `{user}` without its current password (`adoptPassword`)"),
                 "that name to the team's `users`",
             ),

@@ -361,9 +361,10 @@ impl<'a> FindingSearch<'a> {
             let ((_, since), failure) = (grant.ended.as_ref()?, grant.progress.retry.last_failure.as_ref()?);
             let (id, target) = (grant.id, &grant.target);
             let text = format!(
-                "The login of {} cannot be removed from `{target}`, although its access has ended. Revolve \
-                 keeps trying, so you only need to fix the cause.{}",
+                "The login of {} cannot be removed from `{target}`, {}. Revolve keeps trying, so you only need to \
+                 fix the cause.{}",
                 describe_grant(id),
+                if grant.refused_at.is_some() { "although its access has ended" } else { "and may still work" },
                 quote(
                     "The last error was",
                     &super::sanitize_line_up_to(&failure.message.describe(), caps::TEXT_BYTES)

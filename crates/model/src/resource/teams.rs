@@ -95,6 +95,21 @@ impl TeamAccess {
         self.users.iter().any(|pattern| pattern == EVERYTHING)
     }
 
+    /// Whether the team may manage `user` without its password. A pattern other than `*` leaves out the target's
+    /// break-glass roles, and the names that one of its `teams` claims more narrowly.
+    pub(crate) fn may_take_over(&self, user: &str, teams: &[Self], break_glass_roles: &[String]) -> bool {
+        let Some(own) = self.claim_to(user) else { return false };
+        let is_contested = break_glass_roles.iter().any(|role| role == user)
+            || teams.iter().any(|team| team.claim_to(user) > Some(own));
+        own == usize::MAX || self.has_every_user() || !is_contested
+    }
+
+    /// The length of the longest pattern that matches `user`, or `usize::MAX` if the name itself is listed.
+    fn claim_to(&self, user: &str) -> Option<usize> {
+        let matching = self.users.iter().filter(|pattern| matches_pattern(pattern, user));
+        matching.map(|pattern| if pattern == user { usize::MAX } else { pattern.len() }).max()
+    }
+
     fn check(&self, kind: ResourceKind) -> Result<(), Refusal> {
         check::optional_text("owner", &self.owner)?;
         check::optional_text("environment", &self.environment)?;

@@ -156,5 +156,14 @@ async fn hand_over(
 fn with_definer(definition: &str, user: &str, role: &str) -> Option<String> {
     let (options, rest) = definition.strip_prefix("CREATE ")?.split_once("DEFINER=")?;
     let rest = rest.strip_prefix(user).or_else(|| rest.strip_prefix(&user.replace('`', "\"")))?;
-    Some(format!("CREATE OR REPLACE {options}DEFINER={}{rest}", quote_identifier(role)))
+    Some(format!("CREATE OR REPLACE {options}DEFINER={}{}", quote_identifier(role), without_condition(rest)))
+}
+
+/// A trigger's definition keeps the `IF NOT EXISTS` of its author, which the server refuses after `OR REPLACE`.
+fn without_condition(definition: &str) -> String {
+    let rest = ["TRIGGER", "IF", "NOT", "EXISTS"].into_iter().try_fold(definition, |text, expected| {
+        let (word, rest) = text.trim_start().split_once(char::is_whitespace)?;
+        word.eq_ignore_ascii_case(expected).then_some(rest)
+    });
+    rest.map_or_else(|| definition.to_owned(), |rest| format!(" TRIGGER {rest}"))
 }

@@ -185,7 +185,7 @@ async fn read_server_facts(client: &AdminSession, request: &AccessQuery) -> Resu
         "{REACH}, lasting AS MATERIALIZED (SELECT * FROM pg_roles WHERE NOT starts_with(rolname, {prefix})) \
         SELECT concat_ws(' ', 'login', rolname, rolsuper, rolcreaterole, rolreplication, rolbypassrls), \
             format('the login `%s` is new, or has other attributes', rolname), \
-            format('unless that is wanted, run `ALTER ROLE %I NOLOGIN`', rolname), \
+            format('unless that is wanted, or a rotation has enabled it, run `ALTER ROLE %I NOLOGIN`', rolname), \
             ARRAY[rolname::text] FROM lasting WHERE $3 AND rolcanlogin \
         UNION ALL SELECT concat_ws(' ', 'member', granted.oid, member.oid, admin_option), \
             format('`%s` has become a member of `%s`', member.rolname, granted.rolname), \

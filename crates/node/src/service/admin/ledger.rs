@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use api::v1;
-use model::ledger::LedgerEntry;
+use model::{State, ledger::LedgerEntry, refusal::Code};
 
 use crate::{
     error::CallError,
@@ -33,7 +33,7 @@ pub(super) async fn watch_ledger(
     request: v1::WatchLedgerRequest,
     sender: Arc<StreamSender<v1::WatchLedgerResponse>>,
 ) -> Result<(), StreamEnd> {
-    let head = call.current_state().await?.ledger_head().sequence;
+    let head = check_export(&*call.current_state().await?, request.after)?;
     let mut cursor = open_cursor(&call, |history| history.ledger);
     cursor.after = request.after;
     let to_messages = |entries: &[LedgerEntry]| {
@@ -46,4 +46,21 @@ pub(super) async fn watch_ledger(
         Ok(entries.iter().map(to_message).collect())
     };
     send_entries(&call, &sender, cursor, (head, request.follow), to_messages).await
+}
+
+/// Returns the number of the last entry, if an export can continue after the entry `after`.
+fn check_export(state: &State, after: u64) -> Result<u64, CallError> {
+    let head = state.ledger_head().sequence;
+    let problem = if state.is_rehearsal() {
+        "this cluster is a rehearsal, and a restore would take its revocations for real ones: export the original's ledger"
+            .to_owned()
+    } else if after > head {
+        format!(
+            "the export ends with entry {after}, but this cluster's ledger ends with entry {head}, so a restore has \
+             lost entries or the export is another cluster's: keep it, and export to a new file"
+        )
+    } else {
+        return Ok(head);
+    };
+    Err(CallError::refused(Code::InvalidRequest, problem))
 }
