@@ -98,10 +98,13 @@ impl TeamAccess {
     /// Whether the team may manage `user` without its password. A pattern other than `*` leaves out the target's
     /// break-glass roles, and the names that one of its `teams` claims more narrowly.
     pub(crate) fn may_take_over(&self, user: &str, teams: &[Self], break_glass_roles: &[String]) -> bool {
+        if self.has_every_user() {
+            return true;
+        }
         let Some(own) = self.claim_to(user) else { return false };
         let is_contested = break_glass_roles.iter().any(|role| role == user)
             || teams.iter().any(|team| team.claim_to(user) > Some(own));
-        own == usize::MAX || self.has_every_user() || !is_contested
+        own == usize::MAX || !is_contested
     }
 
     /// The length of the longest pattern that matches `user`, or `usize::MAX` if the name itself is listed.
