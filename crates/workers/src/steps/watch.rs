@@ -104,7 +104,7 @@ async fn find_new_use(
         }
         LoginActivity::Unsupported => return Ok(None),
         LoginActivity::Active(_) | LoginActivity::Idle => {
-            (format!("`{name}` was not seen in use"), PlaceStatus::NotProven, unread)
+            (format!("this check did not find `{name}` in use"), PlaceStatus::NotProven, unread)
         }
     };
     Ok(Some((
