@@ -95,7 +95,7 @@ async fn a_session_is_no_evidence_of_a_switch_while_it_may_be_a_test_login() {
     let _session = server.open("app_b", new.login.password()).await.unwrap();
     (rotation.retiring, rotation.survivor) = (vec![old], Some(new));
     rotation.proof.keeps_evidence = true;
-    for (may_be_tested, expected) in [(true, "`app_b` was not seen in use"), (false, "`app_b` is in use")] {
+    for (may_be_tested, expected) in [(true, "did not find `app_b` in use"), (false, "`app_b` is in use")] {
         rotation.proof.may_test_new_login = may_be_tested;
         let outcome = perform(&subject, Step::Watch, &rotation).await;
         assert!(outcome.to_string().contains(expected), "{outcome:?}");
