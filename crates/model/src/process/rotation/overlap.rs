@@ -359,7 +359,7 @@ impl State {
         if may_have_old_version_users { Some(rotation.id) } else { self.unfinished_rotation(credential) }
     }
 
-    pub(super) fn open_rotation_of(&self, credential: &CredentialName) -> Option<&Rotation> {
+    pub(crate) fn open_rotation_of(&self, credential: &CredentialName) -> Option<&Rotation> {
         self.rotations().get(&self.credentials().get(credential)?.rotation?)
     }
 

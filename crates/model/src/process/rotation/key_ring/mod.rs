@@ -16,7 +16,7 @@ use super::{CompletedStages, Rotation, RotationOrder, RotationStage};
 use crate::{
     State,
     feed::event::{EventKind, EventSubject, ReasonCode},
-    name::{ConsumerName, CredentialName},
+    name::ConsumerName,
     resource::{
         consumer::Consumer,
         credential::{Credential, Version},
