@@ -58,7 +58,7 @@ fn restore(machine: &mut Machine, mut backup: State) {
 fn verify_candidate(machine: &mut Machine) -> RotationId {
     let id = machine.trigger();
     if matches!(machine.credential().strategy, Strategy::Overlapping { .. }) {
-        let reserved = StepOutcome::Reserved { principal: "shop".into(), foreign_keys: Vec::new() };
+        let reserved = StepOutcome::Reserved { principal: "orders".into(), foreign_keys: Vec::new() };
         machine.attempt(Job::Rotation(id), Step::Prepare, reserved);
         let issued = StepOutcome::Issued {
             principal: "key-2".into(),
