@@ -254,12 +254,14 @@ impl<'a> SweptCredential<'a> {
             let keys = provider.issuer().list_keys(account).await.unwrap();
             for key in keys.iter().filter(|key| failure.contains(&format!("`{}`", key.id))) {
                 let is_last = provider.issuer().list_keys(account).await.unwrap().len() == 1;
-                if self.rules().keeps_last && is_last {
-                    self.placeholder = Some(PlaceholderKey::Issued { id: key.id.clone() });
-                } else {
+                if !(self.rules().keeps_last && is_last) {
                     let login = Login::new(&key.id, Material::default());
-                    provider.retire(&RetireRequest { login: &login, survivor: None }).await.unwrap();
+                    let request = RetireRequest { login: &login, survivor: None };
+                    let Err(fault) = provider.retire(&request).await else { continue };
+                    // Such a service may also keep its only active key beside inactive ones.
+                    assert!(self.rules().keeps_last, "{fault}");
                 }
+                self.placeholder = Some(PlaceholderKey::Issued { id: key.id.clone() });
             }
         }
     }

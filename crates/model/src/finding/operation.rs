@@ -146,7 +146,12 @@ impl<'a> FindingSearch<'a> {
         });
         lost.chain(untested).filter_map(move |(name, text)| {
             let since = self.state.restoration().get(&0)?.at;
-            let next_step = format!("revolve rotate {name}");
+            let stopped =
+                self.state.open_rotation_of(name).filter(|it| it.stage == RotationStage::Quarantined);
+            let next_step = match stopped {
+                Some(rotation) => format!("revolve rotation get {}", rotation.id),
+                None => format!("revolve rotate {name}"),
+            };
             Some(
                 Finding::new(Kind::SecretLost, format!("credential/{name}"), since, text, next_step)
                     .with_owners([self.selected_owner_of(name)?]),

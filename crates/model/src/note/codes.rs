@@ -136,7 +136,7 @@ note_codes! {
     CandidateDiscarded "the candidate is older than the restore and may have been revoked, so another is prepared",
     EndedByRestore "ended by a restore: the ledger tells what has become of it",
     SuccessorLost "a restore has lost the successor of version {number}, which applications may still use. A retry ends \
-        that version before it creates a new one, so be ready to restart them",
+        that version before it creates a new one, so be ready to restart them. Until then, none can start",
     ReplacementCancelled "nothing is to follow, by a further revocation",
     Unlocked "a new version follows, by the end of a lock",
 

@@ -67,7 +67,13 @@ impl State {
             self.set_current_version(credential, None);
         }
         summary.to_retire.extend(retiring.iter().map(|number| (credential.clone(), *number)));
-        if self.resume_overlap(credential, &retiring) {
+        let is_exposed = self.credentials().get(credential).is_some_and(|it| hooks::is_exposed(self, it));
+        let cause = if is_exposed && in_overlap.is_some() {
+            RotationCause::Departure
+        } else {
+            RotationCause::Revoked
+        };
+        if self.resume_overlap(credential, cause, &retiring) {
             return;
         }
         retiring.extend(in_overlap);
@@ -85,13 +91,14 @@ impl State {
         let current = self.versions().get(&(name.clone(), credential.current?))?;
         let known = || self.versions_of(name).filter(|it| it.sealed.is_some() && it.number != current.number);
         let replaced = known().filter(|it| it.state == VersionState::Tainted).map(|it| it.number).max()?;
-        let is_exposed = summary.leaks.contains(&LeakSubject::Version(name.clone(), replaced).to_string())
-            || self.open_rotation_of(name).is_some_and(Rotation::replaces_exposed_value)
-            || hooks::is_exposed(self, credential);
+        // A leak may have asked for no overlap. A departure never does.
+        let is_leaked = summary.leaks.contains(&LeakSubject::Version(name.clone(), replaced).to_string())
+            || (self.open_rotation_of(name).is_some_and(Rotation::replaces_exposed_value)
+                && !hooks::is_exposed(self, credential));
         // Without the current secret, the rotation waits for a person, and a revoked version must not wait with it.
         let would_delay_revocation =
             current.sealed.is_none() && known().any(|it| it.state == VersionState::Revoked);
-        (current.state == VersionState::Active && !is_exposed && !would_delay_revocation).then_some(replaced)
+        (current.state == VersionState::Active && !is_leaked && !would_delay_revocation).then_some(replaced)
     }
 
     /// Aborts the rotations that were in progress in the backup. They have since advanced or been reversed.

@@ -54,6 +54,14 @@ fn restore(machine: &mut Machine, mut backup: State) {
     machine.ok(ConfirmRestore { reason: "checked".into() });
 }
 
+fn read_of_version_1() -> RecordSecretRead {
+    RecordSecretRead { credential: name("orders-db"), version: 1, reader: None, address: String::new() }
+}
+
+fn departure() -> RecordDeparture {
+    RecordDeparture { owner: "ada".into(), has_left: true, reason: "resigned".into() }
+}
+
 /// Starts a rotation, and takes it as far as its publication.
 fn verify_candidate(machine: &mut Machine) -> RotationId {
     let id = machine.trigger();
@@ -76,21 +84,31 @@ fn verify_candidate(machine: &mut Machine) -> RotationId {
 
 #[test]
 fn an_overlap_that_began_after_the_backup_begins_again() {
-    let mut machine = start(alternating());
-    let id = verify_candidate(&mut machine);
-    let backup = back_up(&mut machine);
-    machine.perform(id, &[Step::Publish]);
-    restore(&mut machine, backup);
+    for has_left in [false, true] {
+        let mut machine = start(alternating());
+        let id = verify_candidate(&mut machine);
+        let backup = back_up(&mut machine);
+        machine.perform(id, &[Step::Publish]);
+        if has_left {
+            machine.ok_by("Ada", read_of_version_1());
+            machine.ok(departure());
+        }
+        restore(&mut machine, backup);
 
-    let id = machine.credential().rotation.unwrap();
-    assert_eq!(machine.run(id), [Step::Publish]);
-    assert_eq!((machine.stage(id), machine.version_state(1)), (RotationStage::Drain, VersionState::Tainted));
-    machine.wait_until(machine.rotation(id).drain_until.unwrap());
-    machine.run(id);
-    assert_eq!(
-        (machine.stage(id), machine.version_state(1)),
-        (RotationStage::Settled, VersionState::Destroyed)
-    );
+        let id = machine.credential().rotation.unwrap();
+        assert_eq!(machine.rotation(id).replaces_exposed_value(), has_left);
+        assert_eq!(machine.run(id), [Step::Publish]);
+        assert_eq!(
+            (machine.stage(id), machine.version_state(1)),
+            (RotationStage::Drain, VersionState::Tainted)
+        );
+        machine.wait_until(machine.rotation(id).drain_until.unwrap());
+        machine.run(id);
+        assert_eq!(
+            (machine.stage(id), machine.version_state(1)),
+            (RotationStage::Settled, VersionState::Destroyed)
+        );
+    }
 }
 
 #[test]
@@ -107,6 +125,8 @@ fn a_version_whose_successor_is_lost_works_until_a_person_ends_it() {
             assert_eq!(machine.run(id), []);
             assert_eq!(machine.version_state(1), VersionState::Tainted);
             assert!(findings_of(&machine, Kind::RotationQuarantined)[0].text.contains("version 1"));
+            let findings = findings_of(&machine, Kind::SecretLost);
+            assert!(findings.iter().all(|it| !format!("{it:?}").contains("revolve rotate")), "{findings:?}");
             if is_revoked {
                 machine
                     .ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::KeyCompromise));
@@ -142,20 +162,13 @@ fn a_person_still_knows_what_they_read_after_the_backup() {
     for leaves_first in [false, true] {
         let mut machine = start(alternating());
         let backup = back_up(&mut machine);
-        let read = RecordSecretRead {
-            credential: name("orders-db"),
-            version: 1,
-            reader: None,
-            address: String::new(),
-        };
-        machine.ok_by("Ada", read);
-        let departure = RecordDeparture { owner: "ada".into(), has_left: true, reason: "resigned".into() };
+        machine.ok_by("Ada", read_of_version_1());
         if leaves_first {
-            machine.ok(departure.clone());
+            machine.ok(departure());
         }
         restore(&mut machine, backup);
         if !leaves_first {
-            machine.ok(departure);
+            machine.ok(departure());
         }
         assert_eq!(findings_of(&machine, Kind::SecretExposed).len(), 1, "leaves first: {leaves_first}");
     }

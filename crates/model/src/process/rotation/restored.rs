@@ -12,7 +12,12 @@ use crate::{
 impl State {
     /// Publishes the current version again, and gives the older live ones a new overlap. The `revoked` versions end first.
     /// Returns whether there is such an older version.
-    pub(crate) fn resume_overlap(&mut self, name: &CredentialName, revoked: &[u32]) -> bool {
+    pub(crate) fn resume_overlap(
+        &mut self,
+        name: &CredentialName,
+        cause: RotationCause,
+        revoked: &[u32],
+    ) -> bool {
         use RotationStage::{Distribute, Install, Prepare, ProveRefused, Retire, Sever, Verify};
         let current = self.credentials().get(name).and_then(|row| row.current);
         let is_older =
@@ -21,7 +26,7 @@ impl State {
             return false;
         };
         let policy = self.rotation_policy_of(name);
-        let id = self.start_rotation(name, RotationCause::Revoked, RotationOrder::RevokeFirst, policy);
+        let id = self.start_rotation(name, cause, RotationOrder::RevokeFirst, policy);
         self.rotation.rotations.update(&id, |rotation| {
             let unneeded: &[RotationStage] =
                 if revoked.is_empty() { &[Retire, Sever, ProveRefused] } else { &[] };
