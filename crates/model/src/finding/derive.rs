@@ -208,6 +208,9 @@ impl<'a> FindingSearch<'a> {
             true if row.is_some_and(|row| self.state.is_current_refused(row)) => "its login no longer works",
             true if has_outdated_store => "a store may still hold its previous value, which no longer works",
             true => "its login still works",
+            false if rotation.retiring.iter().any(|number| self.state.is_live(credential, *number)) => {
+                "its previous login still works"
+            }
             false => "it has no login",
         };
         let awaits_applications = rotation.progress.retry.last_failure.is_none()

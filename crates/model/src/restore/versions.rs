@@ -96,8 +96,7 @@ impl State {
             || (self.open_rotation_of(name).is_some_and(Rotation::replaces_exposed_value)
                 && !hooks::is_exposed(self, credential));
         // Without the current secret, the rotation waits for a person, and a revoked version must not wait with it.
-        let would_delay_revocation =
-            current.sealed.is_none() && known().any(|it| it.state == VersionState::Revoked);
+        let would_delay_revocation = current.sealed.is_none() && known().any(|it| it.number != replaced);
         (current.state == VersionState::Active && !is_leaked && !would_delay_revocation).then_some(replaced)
     }
 

@@ -9,8 +9,8 @@ use super::{
 use crate::{
     RestoreParams, State,
     command::{
-        ConfirmRestore, PauseSchedule, RaiseLevel, RecordDeparture, RecordSecretRead, ResumeSchedule,
-        RetryRotation,
+        AbortRotation, ConfirmRestore, PauseSchedule, RaiseLevel, RecordDeparture, RecordSecretRead,
+        ResumeSchedule, RetryRotation,
     },
     feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
@@ -21,6 +21,7 @@ use crate::{
         attempt::{Job, Step, StepOutcome},
         rotation::RotationStage,
     },
+    refusal::Code,
     resource::credential::{Strategy, VersionState},
     time::Span,
 };
@@ -112,6 +113,22 @@ fn an_overlap_that_began_after_the_backup_begins_again() {
 }
 
 #[test]
+fn an_aborted_version_does_not_return_through_a_second_abort() {
+    let mut machine = start(alternating());
+    let id = verify_candidate(&mut machine);
+    let backup = back_up(&mut machine);
+    machine.perform(id, &[Step::Publish]);
+    machine.ok(AbortRotation { id, reason: "broken".into() });
+    machine.perform(id, &[Step::Rollback]);
+    restore(&mut machine, backup);
+
+    let id = machine.credential().rotation.unwrap();
+    assert_eq!(machine.run(id), [Step::Publish]);
+    assert_eq!((machine.credential().current, machine.version_state(2)), (Some(1), VersionState::Tainted));
+    machine.refused(Code::PastAbort, AbortRotation { id, reason: "again".into() });
+}
+
+#[test]
 fn a_version_whose_successor_is_lost_works_until_a_person_ends_it() {
     for strategy in [alternating(), overlapping()] {
         for is_revoked in [false, true] {
@@ -124,7 +141,11 @@ fn a_version_whose_successor_is_lost_works_until_a_person_ends_it() {
             let id = machine.credential().rotation.unwrap();
             assert_eq!(machine.run(id), []);
             assert_eq!(machine.version_state(1), VersionState::Tainted);
-            assert!(findings_of(&machine, Kind::RotationQuarantined)[0].text.contains("version 1"));
+            assert!(
+                findings_of(&machine, Kind::RotationQuarantined)[0]
+                    .text
+                    .contains("previous login still works")
+            );
             let findings = findings_of(&machine, Kind::SecretLost);
             assert!(findings.iter().all(|it| !format!("{it:?}").contains("revolve rotate")), "{findings:?}");
             if is_revoked {

@@ -29,6 +29,11 @@ impl State {
         if rotation.follows_lost_value {
             return Some(format!("`{name}@{old}` was replaced by a value that a restore has lost"));
         }
+        // A restore resumes the overlap of an abort as an ordinary one, from the newer version to the older.
+        let resumes_abort = rotation.to.is_some_and(|to| to < old) && !rotation.is_reverted();
+        if self.level() >= Level::SIXTH && resumes_abort {
+            return Some(format!("`{name}@{old}` was aborted before the restore"));
+        }
         if self.has_expired(name, old) {
             return Some(format!("`{name}@{old}` has expired"));
         }
