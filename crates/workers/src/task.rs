@@ -200,6 +200,7 @@ impl ProofContext {
             revived: None,
             listed_as: None,
             unclaimed_user: None,
+            lost_as: None,
             rights: None,
         };
         self.versions.get(&version).unwrap_or(&NONE)

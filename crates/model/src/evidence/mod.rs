@@ -86,6 +86,10 @@ pub struct VersionEvidence {
     /// See [`crate::command::AdoptedSecret::unclaimed_user`].
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub unclaimed_user: Option<String>,
+    /// Its state before a restore lost its secret, if applications may have been using it. It is cleared when a new password
+    /// replaces it.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub lost_as: Option<VersionState>,
 }
 
 impl Version {

@@ -137,6 +137,8 @@ note_codes! {
     EndedByRestore "ended by a restore: the ledger tells what has become of it",
     SuccessorLost "a restore has lost the successor of version {number}, which applications may still use. A retry ends \
         that version before it creates a new one, so be ready to restart them. Until then, none can start",
+    LostValueInUse "applications may still use version {number}, which a restore has lost, and this rotation would replace \
+        that password of `{user}`. Retry when none of them logs in as that user, or when you can restart them",
     ReplacementCancelled "nothing is to follow, by a further revocation",
     Unlocked "a new version follows, by the end of a lock",
 

@@ -248,7 +248,7 @@ impl State {
         let Some(stored) = self.credentials().get(credential) else { return };
         let oldest_live = self
             .versions_of(credential)
-            .find(|version| version.state.is_live())
+            .find(|version| version.state.is_live() || self.open_loss_of(version).is_some())
             .map_or(version, |version| version.number);
         let keeps_earlier_reads = self.level() >= Level::FIFTH;
         self.update_activity(&stored.identity.clone(), |activity| {

@@ -114,12 +114,25 @@ impl State {
             Strategy::SingleUser { .. } | Strategy::AlternatingUsers { .. } => Some(principal) == user,
         };
         let replaced = self.versions_of(name).filter(|it| it.is_destroyed() && is_replaced(&it.principal));
+        let replaced = Vec::from_iter(replaced.map(|it| (it.number, it.lost_as().is_some())));
         let replacement = (!issues_keys(credential)).then(|| replacement_object(name));
-        for object in
-            replaced.map(|it| version_object(name, it.number)).chain(replacement).collect::<Vec<_>>()
-        {
+        for &(number, was_in_use) in &replaced {
+            self.close_finding(Kind::SecretLost, &version_object(name, number));
+            if was_in_use {
+                self.update_version(&(name.clone(), number), |it| it.evidence_mut().lost_as = None);
+            }
+        }
+        if let Some(object) = replacement {
             self.close_finding(Kind::SecretLost, &object);
         }
+    }
+
+    /// The open finding about a version that a restore has lost while applications may have been using it. Until a person
+    /// closes that finding or a rotation replaces the password, the value may still work.
+    pub(crate) fn open_loss_of(&self, version: &Version) -> Option<FindingId> {
+        version.lost_as()?;
+        let object = version_object(&version.credential, version.number);
+        self.recorded_finding(Kind::SecretLost, &object).map(|finding| finding.id)
     }
 
     /// Ends the test logins of a restore, and records the credentials whose replacement it may have lost. A replacement does
@@ -271,6 +284,12 @@ impl State {
 
     pub(crate) fn forget_lost_secret(&mut self, credential: &CredentialName) {
         self.restore.lost.remove(credential);
+    }
+}
+
+impl Version {
+    pub(super) fn lost_as(&self) -> Option<VersionState> {
+        self.evidence.as_ref()?.lost_as
     }
 }
 

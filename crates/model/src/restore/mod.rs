@@ -28,11 +28,7 @@ use crate::{
     outcome::{CommandEffect, CommandOutcome},
     process::grant::{Grant, GrantEnd, GrantStage},
     refusal::Code,
-    resource::{
-        ResourceKind,
-        credential::{Version, VersionState},
-        schedule::Schedule,
-    },
+    resource::{ResourceKind, credential::Version, schedule::Schedule},
     sealed::Ciphertext,
     stored,
     table::group::owned_tables,
@@ -334,10 +330,7 @@ impl State {
             LedgerFact::Event(event) => self.reinsert_event(event),
             LedgerFact::Version(version) => {
                 affected.credentials.insert(version.credential.clone());
-                let key = (version.credential.clone(), version.number);
-                let existing_secret = self.versions().get(&key).and_then(|old| old.sealed.clone());
-                let sealed = if version.state == VersionState::Destroyed { None } else { existing_secret };
-                self.write_version(Version { sealed, ..version });
+                self.replay_version(version);
             }
             LedgerFact::Current { credential, version } => {
                 self.set_current_version(&credential, version);

@@ -1,6 +1,6 @@
 //! Decides what becomes of a credential's versions after the ledger has been replayed on a backup.
 
-use super::ReplaySummary;
+use super::{ReplaySummary, losses::issues_keys};
 use crate::{
     State,
     feed::event::ReasonCode,
@@ -24,6 +24,7 @@ impl State {
         credential: &CredentialName,
         summary: &mut ReplaySummary,
     ) {
+        self.recall_lost_current_version(credential);
         let in_overlap = self.version_in_overlap(credential, summary);
         self.abort_open_rotations(credential);
         let now = self.now();
@@ -49,7 +50,13 @@ impl State {
                     VersionState::Destroyed
                 }
             };
+            let is_lost_in_use = state == VersionState::Destroyed
+                && matches!(version.state, VersionState::Active | VersionState::Tainted)
+                && self.level() >= Level::SIXTH;
             self.update_version(&(credential.clone(), number), |version| {
+                if is_lost_in_use {
+                    version.evidence_mut().lost_as = Some(version.state);
+                }
                 version.state = state;
                 version.revoked.get_or_insert(now);
             });
@@ -76,9 +83,36 @@ impl State {
         if self.resume_overlap(credential, cause, &retiring) {
             return;
         }
-        retiring.extend(in_overlap);
-        if let Some((id, number)) = self.restart_retirement(credential, retiring).zip(in_overlap) {
+        // A revoked key must not wait for a person, so the replaced key gets an overlap with the next one instead. With two
+        // users, a third password has been overwritten already.
+        let has_revoked_key =
+            !retiring.is_empty() && self.credentials().get(credential).is_some_and(issues_keys);
+        let ends_by_hand = in_overlap.filter(|_| !has_revoked_key);
+        retiring.extend(ends_by_hand);
+        if let Some((id, number)) = self.restart_retirement(credential, retiring).zip(ends_by_hand) {
             self.stop_before_retirement(id, number);
+        }
+    }
+
+    /// Writes a version from the ledger. If an earlier restore has written it off, this one has to decide again.
+    pub(super) fn replay_version(&mut self, mut version: Version) {
+        let known = self.versions().get(&(version.credential.clone(), version.number));
+        version.sealed = known.and_then(|it| it.sealed.clone()).filter(|_| !version.is_destroyed());
+        if let Some(state) = version.lost_as().filter(|_| known.is_none_or(|it| !it.is_destroyed())) {
+            (version.state, version.revoked) = (state, None);
+        }
+        self.write_version(version);
+    }
+
+    /// Makes a version current again that only an earlier restore has taken out of use.
+    fn recall_lost_current_version(&mut self, name: &CredentialName) {
+        let is_recalled = |it: &&Version| it.state == VersionState::Active && it.lost_as().is_some();
+        let has_none = self.credentials().get(name).is_some_and(|it| it.current.is_none());
+        let newest = self.versions_of(name).rfind(|it| it.state != VersionState::Prepared);
+        if let Some(number) = newest.filter(is_recalled).map(|it| it.number)
+            && has_none
+        {
+            self.set_current_version(name, Some(number));
         }
     }
 
@@ -89,15 +123,13 @@ impl State {
         }
         let credential = self.credentials().get(name).filter(|it| it.strategy.has_overlap())?;
         let current = self.versions().get(&(name.clone(), credential.current?))?;
-        let known = || self.versions_of(name).filter(|it| it.sealed.is_some() && it.number != current.number);
-        let replaced = known().filter(|it| it.state == VersionState::Tainted).map(|it| it.number).max()?;
+        let known = self.versions_of(name).filter(|it| it.sealed.is_some() && it.number != current.number);
+        let replaced = known.filter(|it| it.state == VersionState::Tainted).map(|it| it.number).max()?;
         // A leak may have asked for no overlap. A departure never does.
         let is_leaked = summary.leaks.contains(&LeakSubject::Version(name.clone(), replaced).to_string())
             || (self.open_rotation_of(name).is_some_and(Rotation::replaces_exposed_value)
                 && !hooks::is_exposed(self, credential));
-        // Without the current secret, the rotation waits for a person, and a revoked version must not wait with it.
-        let would_delay_revocation = current.sealed.is_none() && known().any(|it| it.number != replaced);
-        (current.state == VersionState::Active && !is_leaked && !would_delay_revocation).then_some(replaced)
+        (current.state == VersionState::Active && !is_leaked).then_some(replaced)
     }
 
     /// Aborts the rotations that were in progress in the backup. They have since advanced or been reversed.

@@ -3,18 +3,18 @@
 use super::{
     Machine,
     findings::findings_of,
-    machine::{alternating, overlapping, revoke, sealed},
+    machine::{alternating, begin, overlapping, revoke, sealed},
     name,
 };
 use crate::{
     RestoreParams, State,
     command::{
-        AbortRotation, ConfirmRestore, PauseSchedule, RaiseLevel, RecordDeparture, RecordSecretRead,
-        ResumeSchedule, RetryRotation,
+        AbortRotation, CloseFinding, ConfirmRestore, PauseSchedule, RaiseLevel, RecordDeparture,
+        RecordSecretRead, ResumeSchedule, RetryRotation,
     },
     feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
-    ledger::LedgerChainError,
+    ledger::{LedgerChainError, LedgerEntry},
     level::Level,
     name::RotationId,
     process::{
@@ -38,7 +38,20 @@ fn back_up(machine: &mut Machine) -> State {
 }
 
 /// Replaces the state with `backup` and the ledger entries since, and confirms the restore.
-fn restore(machine: &mut Machine, mut backup: State) {
+fn restore(machine: &mut Machine, backup: State) {
+    restore_times(machine, &backup, 1);
+}
+
+/// Each further restore starts from the same backup, with the ledger that the restored cluster has continued.
+fn restore_times(machine: &mut Machine, backup: &State, times: usize) {
+    let mut ledger = Vec::new();
+    for _ in 0..times {
+        ledger.extend(machine.state.drain_ledger());
+        replay(machine, backup.clone(), &ledger);
+    }
+}
+
+fn replay(machine: &mut Machine, mut backup: State, ledger: &[LedgerEntry]) {
     let params = RestoreParams {
         at: machine.now,
         by: "alice".into(),
@@ -50,7 +63,7 @@ fn restore(machine: &mut Machine, mut backup: State) {
         is_rehearsal: false,
         consumer_records: Default::default(),
     };
-    backup.restore(machine.state.drain_ledger().into_iter().map(Ok::<_, LedgerChainError>), &params).unwrap();
+    backup.restore(ledger.iter().cloned().map(Ok::<_, LedgerChainError>), &params).unwrap();
     machine.state = backup;
     machine.ok(ConfirmRestore { reason: "checked".into() });
 }
@@ -70,7 +83,7 @@ fn verify_candidate(machine: &mut Machine) -> RotationId {
         let reserved = StepOutcome::Reserved { principal: "orders".into(), foreign_keys: Vec::new() };
         machine.attempt(Job::Rotation(id), Step::Prepare, reserved);
         let issued = StepOutcome::Issued {
-            principal: "key-2".into(),
+            principal: format!("key-{}", machine.rotation(id).to.unwrap_or(2)),
             sealed: sealed(2),
             expires: None,
             deleted_keys: Vec::new(),
@@ -131,12 +144,12 @@ fn an_aborted_version_does_not_return_through_a_second_abort() {
 #[test]
 fn a_version_whose_successor_is_lost_works_until_a_person_ends_it() {
     for strategy in [alternating(), overlapping()] {
-        for is_revoked in [false, true] {
+        for (is_revoked, restores) in [(false, 1), (true, 1), (false, 2), (true, 2)] {
             let mut machine = start(strategy.clone());
             let backup = back_up(&mut machine);
             let id = verify_candidate(&mut machine);
             machine.perform(id, &[Step::Publish]);
-            restore(&mut machine, backup);
+            restore_times(&mut machine, &backup, restores);
 
             let id = machine.credential().rotation.unwrap();
             assert_eq!(machine.run(id), []);
@@ -147,6 +160,7 @@ fn a_version_whose_successor_is_lost_works_until_a_person_ends_it() {
                     .contains("previous login still works")
             );
             let findings = findings_of(&machine, Kind::SecretLost);
+            assert!(findings.iter().any(|it| it.object == "version/orders-db@2"), "{findings:?}");
             assert!(findings.iter().all(|it| !format!("{it:?}").contains("revolve rotate")), "{findings:?}");
             if is_revoked {
                 machine
@@ -158,6 +172,102 @@ fn a_version_whose_successor_is_lost_works_until_a_person_ends_it() {
             assert_eq!(machine.version_state(1), VersionState::Destroyed);
             assert_eq!(machine.stage(id), RotationStage::Prepare, "revoked: {is_revoked}");
         }
+    }
+}
+
+/// Takes a rotation through its overlap.
+fn finish(machine: &mut Machine, id: RotationId) {
+    machine.run(id);
+    if let Some(deadline) = machine.rotation(id).drain_until {
+        machine.wait_until(deadline);
+        machine.run(id);
+    }
+    assert_eq!(machine.stage(id), RotationStage::Settled);
+}
+
+#[test]
+fn no_routine_rotation_overwrites_a_lost_password_unless_a_person_decides_so() {
+    let cases = [1, 2].into_iter().flat_map(|lost| [1, 2].map(|restores| (lost, restores)));
+    for ((lost, restores), closes_finding) in cases.flat_map(|case| [(case, false), (case, true)]) {
+        let case = format!("{lost} lost, {restores} restores, closes the finding: {closes_finding}");
+        let mut machine = start(alternating());
+        let backup = back_up(&mut machine);
+        let id = machine.trigger();
+        finish(&mut machine, id);
+        if lost == 2 {
+            let id = verify_candidate(&mut machine);
+            machine.perform(id, &[Step::Publish]);
+        }
+        restore_times(&mut machine, &backup, restores);
+        if lost == 1 {
+            // This rotation changes the other user.
+            let id = machine.trigger();
+            finish(&mut machine, id);
+        }
+        let loss =
+            machine.state.findings().values().find(|it| it.object == "version/orders-db@2").unwrap().id;
+        if closes_finding {
+            machine.ok(CloseFinding { id: loss, reason: "nothing uses it".into() });
+        }
+
+        let id = machine.trigger();
+        if !closes_finding {
+            machine.ok(begin(Job::Rotation(id), Step::Prepare));
+            assert_eq!(machine.stage(id), RotationStage::Quarantined, "{case}");
+            let text = &findings_of(&machine, Kind::RotationQuarantined)[0].text;
+            assert!(text.contains("version 2") && text.contains(&machine.version(2).principal), "{text}");
+            machine.ok(RetryRotation { id });
+        }
+        finish(&mut machine, id);
+        assert!(!machine.state.findings().contains(&loss), "{case}");
+    }
+}
+
+#[test]
+fn a_person_who_has_left_still_knows_a_lost_value() {
+    for strategy in [alternating(), overlapping()] {
+        for leaves_first in [false, true] {
+            let mut machine = start(strategy.clone());
+            let backup = back_up(&mut machine);
+            let id = verify_candidate(&mut machine);
+            machine.perform(id, &[Step::Publish]);
+            machine.ok_by("Ada", RecordSecretRead { version: 2, ..read_of_version_1() });
+            if leaves_first {
+                machine.ok(departure());
+            }
+            restore(&mut machine, backup);
+            if !leaves_first {
+                machine.ok(departure());
+            }
+            let findings = findings_of(&machine, Kind::SecretExposed);
+            assert!(findings.iter().any(|it| it.text.contains("knows version 2")), "{findings:?}");
+        }
+    }
+}
+
+#[test]
+fn a_revoked_third_version_does_not_end_the_overlap_of_a_lost_one() {
+    for strategy in [alternating(), overlapping()] {
+        let mut machine = start(strategy.clone());
+        let id = verify_candidate(&mut machine);
+        finish(&mut machine, id);
+        // One server was down when version 1 was retired, so its secret is kept.
+        machine.state.update_version(&(name("orders-db"), 1), |version| {
+            (version.state, version.sealed, version.refused) = (VersionState::Revoked, Some(sealed(1)), None);
+        });
+        let backup = back_up(&mut machine);
+        let id = verify_candidate(&mut machine);
+        machine.perform(id, &[Step::Publish]);
+        restore(&mut machine, backup);
+
+        let id = machine.credential().rotation.unwrap();
+        if strategy == alternating() {
+            assert_eq!(machine.run(id), []);
+        } else {
+            machine.perform(id, &[Step::Retire, Step::Sever, Step::ProveRefused]);
+            assert_eq!(machine.version_state(1), VersionState::Destroyed);
+        }
+        assert_eq!(machine.version_state(2), VersionState::Tainted);
     }
 }
 

@@ -200,10 +200,7 @@ impl Machine {
     pub(super) fn prepared(&self, id: RotationId) -> StepOutcome {
         let rotation = self.rotation(id);
         let credential = self.state.credentials().get(&rotation.credential).unwrap();
-        let key = |number| (rotation.credential.clone(), number);
-        let previous = rotation.from.and_then(|from| self.state.versions().get(&key(from)));
-        let principal =
-            credential.strategy.next_username(previous.map(|row| row.principal.as_str())).to_owned();
+        let principal = credential.strategy.next_username(self.state.former_user(&rotation)).to_owned();
         StepOutcome::Prepared { principal, sealed: sealed(2) }
     }
 

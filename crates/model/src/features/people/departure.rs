@@ -25,7 +25,7 @@ use crate::{
         rotation::RotationCause,
     },
     refusal::{Code, Refusal},
-    resource::credential::{Credential, VersionState},
+    resource::credential::{Credential, Version, VersionState},
     stored,
     table::Row,
     time::Time,
@@ -312,18 +312,8 @@ impl State {
         if self.departures().is_empty() {
             return None;
         }
-        let version = |number: u32| self.versions().get(&(credential.name.clone(), number));
-        let activity = self.identity_activities().get(&credential.identity);
-        let latest =
-            activity.and_then(|activity| activity.read_by.get(&credential.name)).into_iter().flatten();
-        let earlier = activity.into_iter().flat_map(|activity| &activity.also_read);
-        let earlier =
-            earlier.filter(|(name, ..)| *name == credential.name).map(|(_, person, number)| (person, number));
-        let live = latest
-            .chain(earlier)
-            .filter(|(_, number)| version(**number).is_some_and(|version| version.state.is_live()));
-        let reader =
-            live.filter_map(|(person, _)| self.departures().get(person)).min_by_key(|departure| departure.at);
+        let live = self.departed_readers(credential).filter(|(version, _)| version.state.is_live());
+        let reader = live.map(|(_, departure)| departure).min_by_key(|departure| departure.at);
         reader.or_else(|| {
             let owner =
                 self.departures().get(&self.identities().get(&credential.identity)?.owner.to_lowercase())?;
@@ -336,6 +326,22 @@ impl State {
                 .versions_of(&credential.name)
                 .all(|version| version.verified.is_none() && version.revoked_revision.is_none());
             (is_adopted || was_never_rotated || self.has_unrotated_user(credential)).then_some(owner)
+        })
+    }
+
+    /// The versions that people who have left have read, each with the departure.
+    pub(super) fn departed_readers<'a>(
+        &'a self,
+        credential: &Credential,
+    ) -> impl Iterator<Item = (&'a Version, &'a Departure)> + use<'a> {
+        let name = credential.name.clone();
+        let activity = self.identity_activities().get(&credential.identity);
+        let latest = activity.and_then(|activity| activity.read_by.get(&name)).into_iter().flatten();
+        let earlier = activity.into_iter().flat_map(|activity| &activity.also_read);
+        let earlier = earlier.filter(|(read, ..)| *read == name).map(|(_, person, number)| (person, number));
+        let reads = Vec::from_iter(latest.chain(earlier));
+        reads.into_iter().filter_map(move |(person, number)| {
+            self.versions().get(&(name.clone(), *number)).zip(self.departures().get(person))
         })
     }
 

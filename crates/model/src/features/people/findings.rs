@@ -41,6 +41,30 @@ impl<'a> FindingSearch<'a> {
         })
     }
 
+    /// The same for values that a restore has lost. A rotation does not end them, because Revolve no longer has them.
+    pub(crate) fn lost_secrets_exposed(self) -> impl Iterator<Item = Finding> + 'a {
+        let may_have_any = !self.state.departures().is_empty() && self.state.timeline_id() > 0;
+        let credentials = may_have_any.then(|| self.state.credentials().values()).into_iter().flatten();
+        credentials.filter_map(move |credential| {
+            let (name, mut readers) = (&credential.name, self.state.departed_readers(credential));
+            let (version, departure, loss) = readers
+                .find_map(|(version, departure)| Some((version, departure, self.state.open_loss_of(version)?)))?;
+            let text = format!(
+                "`{}` has left and knows version {} of `{name}`, which a restore has lost and which may still \
+                 work. Disable `{}` at the target, and then close finding {loss}.",
+                sanitize_line(&departure.owner),
+                version.number,
+                sanitize_line(&version.principal)
+            );
+            let object = format!("version/{name}@{}", version.number);
+            let next_step = format!("revolve finding close {loss} --reason REASON");
+            Some(
+                Finding::new(Kind::SecretExposed, object, departure.at, text, next_step)
+                    .with_owners([self.selected_owner_of(name)?]),
+            )
+        })
+    }
+
     pub(crate) fn owners_gone(self) -> impl Iterator<Item = Finding> + 'a {
         let departures = self.state.departures();
         let all = (!departures.is_empty()).then(|| self.state.identities().values()).into_iter().flatten();

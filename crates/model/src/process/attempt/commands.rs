@@ -81,7 +81,10 @@ impl Apply for BeginAttempt {
             return refuse(Code::NotYet, format!("{job} waits until the hold {hold} is lifted"));
         }
         let deadline = state.now().plus(process.step_timeout()).plus(caps::ATTEMPT_GRACE);
-        if state.defer_if_untouched(job) || state.begin_delivery_check(job) {
+        if state.defer_if_untouched(job)
+            || state.stop_before_overwriting_lost_value(job)
+            || state.begin_delivery_check(job)
+        {
             return Ok(CommandEffect::Changed);
         }
         if let Some(measured) = &self.measured {

@@ -1,12 +1,13 @@
-//! The rotations that a restore starts for versions which were replaced after the backup, and which applications may
-//! still use.
+//! Protects the versions that applications may still use after a restore: those that were replaced after the backup, and
+//! those whose secret is lost.
 
-use super::{CompletedStages, RotationCause, RotationOrder, RotationStage};
+use super::{CompletedStages, Rotation, RotationCause, RotationOrder, RotationStage};
 use crate::{
     State,
     name::{CredentialName, RotationId},
-    note::note,
-    resource::credential::Version,
+    note::{NoteCode, note},
+    process::{JobProcess as _, attempt::Job},
+    resource::credential::{Strategy, Version},
 };
 
 impl State {
@@ -44,5 +45,29 @@ impl State {
         rotation.stage = RotationStage::Quarantined;
         self.add_history_entry(&mut rotation, note!(SuccessorLost, number));
         self.write_restored_rotation(rotation);
+    }
+
+    /// Lets a person choose the moment of a rotation that would overwrite a lost password. Returns whether it has stopped.
+    pub(in crate::process) fn stop_before_overwriting_lost_value(&mut self, job: Job) -> bool {
+        let Job::Rotation(id) = job else { return false };
+        let Some(rotation) = self.rotations().get(&id) else { return false };
+        let Some(lost) = self.lost_version_overwritten_by(rotation) else { return false };
+        let (mut rotation, note) = (rotation.clone(), note!(LostValueInUse, lost.number, lost.principal));
+        self.add_history_entry(&mut rotation, note);
+        self.enter_rotation_stage(rotation, RotationStage::Quarantined);
+        true
+    }
+
+    /// A revocation cannot wait, a rotation stops only once, and one of a single user never has an overlap.
+    fn lost_version_overwritten_by(&self, rotation: &Rotation) -> Option<&Version> {
+        let has_stopped = || rotation.history.iter().any(|it| it.note.has_code(NoteCode::LostValueInUse));
+        if rotation.stage != RotationStage::Prepare || rotation.is_urgent() || has_stopped() {
+            return None;
+        }
+        let strategy = &self.credentials().get(&rotation.credential)?.strategy;
+        let Strategy::AlternatingUsers { .. } = strategy else { return None };
+        let user = strategy.next_username(self.former_user(rotation));
+        self.versions_of(&rotation.credential)
+            .rfind(|version| version.principal == user && self.open_loss_of(version).is_some())
     }
 }
