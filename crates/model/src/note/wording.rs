@@ -141,7 +141,8 @@ pub(super) const WORDING: &[(NoteCode, &str)] = &[
     ),
     (
         NoteCode::RemoveAtTarget,
-        "Its target may still accept it for `{principal}`, so remove it there once no application uses it.",
+        "Its target may still accept it for `{principal}`, so disable that user or key there once no \
+         application uses the value.",
     ),
     (
         NoteCode::IncidentLost,

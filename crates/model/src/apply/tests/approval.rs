@@ -164,17 +164,7 @@ fn an_approval_from_a_backup_is_not_used_again() {
     let id = request_approval(&mut machine, request("1"));
     machine.ok(ApproveCall { id });
     let (at, seen) = (machine.now, FeedRecord::default());
-    let how = RestoreParams {
-        at,
-        by: "operator".into(),
-        backup_at: at,
-        accepted_loss: None,
-        skipped_revisions: 0,
-        surviving_secrets: Default::default(),
-        is_from_archive: false,
-        is_rehearsal: false,
-        consumer_records: seen,
-    };
+    let how = RestoreParams { consumer_records: seen, ..super::restore_params(at) };
     machine.state.restore(Vec::<Result<LedgerEntry, LedgerChainError>>::new(), &how).unwrap();
     machine.refused(Code::Observing, request("1"));
     machine.ok(ConfirmRestore { reason: "seen".into() });

@@ -299,17 +299,7 @@ fn a_restore_keeps_departures_and_directory_users() {
     machine.ok(delete("1", "robert@corp"));
 
     let (at, consumer_records) = (machine.now, FeedRecord::default());
-    let params = RestoreParams {
-        at,
-        by: "operator".into(),
-        backup_at: at,
-        accepted_loss: None,
-        skipped_revisions: 0,
-        surviving_secrets: Default::default(),
-        is_from_archive: false,
-        is_rehearsal: false,
-        consumer_records,
-    };
+    let params = RestoreParams { consumer_records, ..super::restore_params(at) };
     backup.restore(machine.state.drain_ledger().into_iter().map(Ok::<_, LedgerChainError>), &params).unwrap();
     let left: Vec<&str> = backup.departures().values().map(|row| row.owner.as_str()).collect();
     assert_eq!(left, ["ada@corp", "bob@corp", "early@corp", "robert@corp"]);

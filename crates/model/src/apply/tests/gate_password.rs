@@ -221,17 +221,7 @@ fn a_restore_invalidates_known_passwords_and_marks_others_unverified() {
     machine.wait(Span::seconds(1));
     machine.ok(report(2, false));
     compromise(&mut machine);
-    let params = RestoreParams {
-        at: machine.now,
-        by: "ann".into(),
-        backup_at,
-        accepted_loss: None,
-        skipped_revisions: 0,
-        surviving_secrets: Default::default(),
-        is_from_archive: false,
-        is_rehearsal: false,
-        consumer_records: Default::default(),
-    };
+    let params = RestoreParams { backup_at, ..super::restore_params(machine.now) };
     restored
         .restore(machine.state.drain_ledger().into_iter().map(Ok::<_, LedgerChainError>), &params)
         .unwrap();

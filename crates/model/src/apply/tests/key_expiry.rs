@@ -171,17 +171,7 @@ fn a_restore_cancels_the_early_run_of_a_key_that_was_replaced_after_the_backup()
     let id = machine.trigger();
     publish(&mut machine, id, Some(hour(300)));
     let entries = machine.state.drain_ledger().into_iter().map(Ok::<_, crate::ledger::LedgerChainError>);
-    let params = crate::restore::RestoreParams {
-        at: machine.now,
-        by: "alice".into(),
-        backup_at: START,
-        accepted_loss: Default::default(),
-        skipped_revisions: 0,
-        surviving_secrets: Default::default(),
-        is_from_archive: false,
-        is_rehearsal: false,
-        consumer_records: Default::default(),
-    };
+    let params = crate::restore::RestoreParams { backup_at: START, ..super::restore_params(machine.now) };
     backup.restore(entries, &params).unwrap();
     assert_eq!(backup.versions().get(&(name("orders-db"), 2)).unwrap().times.expires, Some(hour(300)));
     assert_eq!(backup.schedule_of(&name("orders-db")).unwrap().early_run, None);

@@ -32,7 +32,6 @@ use crate::{
         key_ring::{KeyRingPolicy, KeyRole},
         target::ProviderProfile,
     },
-    restore::RestoreParams,
     time::Span,
 };
 
@@ -397,17 +396,7 @@ fn a_restore_keeps_the_old_key_until_its_tokens_expire() {
     assert_eq!(backup.rotations().get(&id), Some(&machine.rotation(id)));
     acknowledge(&mut machine, "verifier");
     machine.run(id);
-    let params = RestoreParams {
-        at: machine.now,
-        by: "operator".into(),
-        backup_at: machine.now,
-        accepted_loss: None,
-        skipped_revisions: 0,
-        surviving_secrets: Default::default(),
-        is_from_archive: false,
-        is_rehearsal: false,
-        consumer_records: Default::default(),
-    };
+    let params = super::restore_params(machine.now);
     backup.restore(machine.state.drain_ledger().into_iter().map(Ok::<_, LedgerChainError>), &params).unwrap();
     // The audit chain is verified on the original state, because a snapshot holds no audit records.
     let original = std::mem::replace(&mut machine.state, backup);

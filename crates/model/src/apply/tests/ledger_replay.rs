@@ -7,7 +7,7 @@ use super::{
     name,
 };
 use crate::{
-    RestoreParams, State,
+    State,
     command::{
         AbortRotation, CloseFinding, ConfirmRestore, PauseSchedule, RaiseLevel, RecordDeparture,
         RecordSecretRead, ResumeSchedule, RetryRotation,
@@ -52,17 +52,7 @@ fn restore_times(machine: &mut Machine, backup: &State, times: usize) {
 }
 
 fn replay(machine: &mut Machine, mut backup: State, ledger: &[LedgerEntry]) {
-    let params = RestoreParams {
-        at: machine.now,
-        by: "alice".into(),
-        backup_at: machine.now,
-        accepted_loss: None,
-        skipped_revisions: 0,
-        surviving_secrets: Default::default(),
-        is_from_archive: false,
-        is_rehearsal: false,
-        consumer_records: Default::default(),
-    };
+    let params = super::restore_params(machine.now);
     backup.restore(ledger.iter().cloned().map(Ok::<_, LedgerChainError>), &params).unwrap();
     machine.state = backup;
     machine.ok(ConfirmRestore { reason: "checked".into() });

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fmt::Debug, str::FromStr};
 
 use crate::{
-    State,
+    RestoreParams, State,
     command::{
         AcknowledgeEvents, AdoptedSecret, BeginAttempt, Command, ConsumerAck, CreateRevocation,
         FinishAttempt, PutConsumer, PutCredential, PutIdentity, PutSchedule, PutTarget, Receipt,
@@ -281,6 +281,21 @@ impl Machine {
 
     pub(super) fn audit_count(&self, action: &str) -> usize {
         self.state.audit().values().filter(|record| record.action == action).count()
+    }
+}
+
+/// A restore at `at` that loses nothing.
+pub(super) fn restore_params(at: Time) -> RestoreParams {
+    RestoreParams {
+        at,
+        by: "operator".into(),
+        backup_at: at,
+        accepted_loss: None,
+        skipped_revisions: 0,
+        surviving_secrets: Default::default(),
+        is_from_archive: false,
+        is_rehearsal: false,
+        consumer_records: Default::default(),
     }
 }
 

@@ -84,4 +84,4 @@ mod windows;
 mod withdrawal;
 mod workers;
 
-use machine::{Machine, name};
+use machine::{Machine, name, restore_params};

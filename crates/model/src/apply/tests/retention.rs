@@ -288,17 +288,8 @@ fn restore(
     entries: Vec<LedgerEntry>,
     consumer_records: FeedRecord,
 ) {
-    let params = RestoreParams {
-        at: machine.now,
-        by: "operator".into(),
-        backup_at: backup.now(),
-        accepted_loss: None,
-        skipped_revisions: 0,
-        surviving_secrets: Default::default(),
-        is_from_archive: false,
-        is_rehearsal: false,
-        consumer_records,
-    };
+    let params =
+        RestoreParams { backup_at: backup.now(), consumer_records, ..super::restore_params(machine.now) };
     backup.restore(entries.into_iter().map(Ok::<_, LedgerChainError>), &params).unwrap();
     machine.state = backup;
 }

@@ -71,17 +71,7 @@ pub(super) fn backup(machine: &mut Machine) -> State {
 /// The backup, with the ledger entries that were made since.
 pub(super) fn restored(mut backup: State, machine: &mut Machine) -> State {
     let (at, consumer_records) = (machine.now, FeedRecord::default());
-    let params = RestoreParams {
-        at,
-        by: "alice".into(),
-        backup_at: at,
-        accepted_loss: None,
-        skipped_revisions: 0,
-        surviving_secrets: Default::default(),
-        is_from_archive: false,
-        is_rehearsal: false,
-        consumer_records,
-    };
+    let params = RestoreParams { consumer_records, ..super::restore_params(at) };
     backup.restore(machine.state.drain_ledger().into_iter().map(Ok::<_, LedgerChainError>), &params).unwrap();
     backup
 }

@@ -32,15 +32,9 @@ fn restored(accepted_loss: Option<&str>, since_backup: impl FnOnce(&mut Machine)
     since_backup(&mut machine);
     let entries = machine.state.drain_ledger().into_iter().map(Ok::<_, LedgerChainError>);
     let params = RestoreParams {
-        at: machine.now,
-        by: "operator".into(),
         backup_at: START,
         accepted_loss: accepted_loss.map(str::to_owned),
-        skipped_revisions: 0,
-        surviving_secrets: Default::default(),
-        is_from_archive: false,
-        is_rehearsal: false,
-        consumer_records: Default::default(),
+        ..crate::apply::tests::restore_params(machine.now)
     };
     machine.state = backup;
     machine.state.restore(entries, &params).unwrap();

@@ -5,9 +5,10 @@ use proptest::prelude::*;
 
 use super::{BEGINNING, invariants, load, moves::Move, sequences};
 use crate::{
-    RestoreParams, State, StateLoader, StatePart,
+    State, StateLoader, StatePart,
+    apply::tests::restore_params,
     command::{Command, ConfirmRestore, StampedCommand, Tick},
-    ledger::{FeedRecord, LedgerChainError, LedgerEntry},
+    ledger::{LedgerChainError, LedgerEntry},
     level::Level,
     name::NodeId,
     process::grant::GrantStage,
@@ -15,21 +16,6 @@ use crate::{
     table::{Row, Table},
     time::{Span, Time},
 };
-
-pub(super) fn restore_params(at: Time) -> RestoreParams {
-    let consumer_records = FeedRecord::default();
-    RestoreParams {
-        at,
-        by: "operator".into(),
-        backup_at: at,
-        accepted_loss: None,
-        skipped_revisions: 0,
-        surviving_secrets: Default::default(),
-        is_from_archive: false,
-        is_rehearsal: false,
-        consumer_records,
-    }
-}
 
 /// Runs the moves, and gives the state at the end, what the backup at `cut` would hold, and the entries behind it.
 pub(super) fn history(moves: &[Move], cut: usize) -> (State, State, Vec<LedgerEntry>, Time) {

@@ -5,14 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use fuzzing::property_config;
 use proptest::prelude::*;
 
-use super::{
-    invariants,
-    moves::Move,
-    restore::{history, restore_params},
-    sequences,
-};
+use super::{invariants, moves::Move, restore::history, sequences};
 use crate::{
     RestoreParams, State,
+    apply::tests::restore_params,
     command::{ConfirmRestore, StampedCommand},
     feed::event::{Event, EventKind, EventSubject, ReasonCode},
     ledger::{FeedRecord, LedgerChainError, LedgerEntry, LedgerFact, RecordedState},
