@@ -12,7 +12,7 @@ pub(crate) use crate::features::{
     people::{departure::Departure, directory::DirectoryUser},
 };
 use crate::{
-    State,
+    Actor, State,
     access::token::{ProviderAccount, Token},
     command::{Command, StampedCommand},
     feed::{
@@ -288,10 +288,10 @@ pub(crate) fn is_used_by_person(state: &State, token: &str) -> bool {
     state.is_held_by_person(token)
 }
 
-/// Whether the token of this name is revoked when its principal leaves.
-pub(crate) fn ends_with_departure(state: &State, token: &str) -> bool {
-    let token = token.parse().ok().and_then(|name| state.tokens().get(&name));
-    token.is_some_and(|token| state.is_personal_token(token))
+/// The person who knows a secret that this actor supplies: the principal, if its departure would revoke the token.
+pub(crate) fn person_behind<'a>(state: &State, actor: &'a Actor) -> Option<&'a str> {
+    let token = actor.token.as_ref()?.parse().ok().and_then(|name| state.tokens().get(&name))?;
+    state.is_personal_token(token).then_some(actor.principal.as_str())
 }
 
 pub(crate) fn is_same_person(state: &State, one: &str, other: &str) -> bool {

@@ -82,7 +82,7 @@ fn missing_provenances(
         let operator = history.of(&format!("target/{name}")).sole.operator()?;
         if is_ambient(name) { None } else { Some(operator) }
     };
-    let unapproved = || Provenance { operator: None, needs_approval: true };
+    let unapproved = || Provenance { operator: None, needs_approval: true, supplier: None };
     let mut rows = Vec::new();
     for credential in state.credentials().values() {
         let resource = format!("credential/{}", credential.name);
@@ -90,7 +90,7 @@ fn missing_provenances(
         if let operator @ Some(_) = authors.creator.operator() {
             // The finding `destination-unapproved` checks later whether `operator-paths` allows its paths.
             let needs_approval = authors.last != Author::Admin && !credential.stores.is_empty();
-            rows.push((resource, Provenance { operator, needs_approval }));
+            rows.push((resource, Provenance { operator, needs_approval, supplier: None }));
         } else if authors.last.operator().is_some() && target_operator(&credential.target).is_some() {
             // An operator may have moved an admin's credential to an operator's target.
             rows.push((resource, unapproved()));
@@ -108,14 +108,17 @@ fn missing_provenances(
     for target in state.targets().values() {
         let resource = format!("target/{}", target.name);
         let needs_approval = history.of(&resource).last.operator().is_some() && is_ambient(&target.name);
-        rows.push((resource, Provenance { operator: target_operator(&target.name), needs_approval }));
+        rows.push((
+            resource,
+            Provenance { operator: target_operator(&target.name), needs_approval, supplier: None },
+        ));
     }
     for store in state.stores().values() {
         let resource = format!("store/{}", store.name);
         let Authors { sole, last, .. } = history.of(&resource);
         rows.push((
             resource,
-            Provenance { operator: sole.operator(), needs_approval: *last != Author::Admin },
+            Provenance { operator: sole.operator(), needs_approval: *last != Author::Admin, supplier: None },
         ));
     }
     let missing = rows.into_iter().filter(|(resource, _)| !state.provenances().contains(resource));

@@ -247,6 +247,8 @@ note_codes! {
     PersonLeft "{person} has left; tokens ended: {tokens}, break-glass grants ended: {ended_grants}",
     TokensKept "left alone as machine or spare tokens, revoke any that they hold: {tokens}",
     IssuedTokensWork "replace the tokens that they issued, which work on: {tokens}",
+    SuppliersUnknown "Revolve does not know who supplied the secrets of these targets and stores, so replace any \
+        that the person may know: {systems}",
     UsageObserved "`{identity}` by {noun} `{name}` {description}",
     UseRefused "was refused by `{target}`: {rights}",
     UseNew "did something new: {new}; baseline of {runs}: {usual}",

@@ -262,8 +262,7 @@ pub(super) const WORDING: &[(NoteCode, &str)] = &[
     (
         NoteCode::PersonLeft,
         "`{person}` has left, and Revolve has ended any personal tokens and break-glass grants that they had \
-         (tokens: {tokens}, grants: {ended_grants}). Check what other access they had, and replace any \
-         administrative secret of a target or store that they supplied.",
+         (tokens: {tokens}, grants: {ended_grants}). Check what other access they had.",
     ),
     (
         NoteCode::TokensKept,

@@ -264,13 +264,13 @@ impl State {
         });
     }
 
-    /// A person who adopts a value knows it as well as one who has read it.
-    pub(crate) fn record_adopter(&mut self, credential: &CredentialName, version: u32, actor: &Actor) {
+    /// A person who supplies a value, by adopting it or in a manual rotation, knows it as well as one who has read it.
+    pub(crate) fn record_supplier(&mut self, credential: &CredentialName, version: u32, actor: &Actor) {
         if self.level() < Level::SIXTH {
             return;
         }
-        if actor.token.as_deref().is_some_and(|token| hooks::ends_with_departure(self, token)) {
-            self.record_read_by_person(credential, version, &actor.principal);
+        if let Some(person) = hooks::person_behind(self, actor) {
+            self.record_read_by_person(credential, version, person);
         }
     }
 

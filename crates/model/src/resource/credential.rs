@@ -267,7 +267,7 @@ impl Apply for PutCredential {
         }
         hooks::announce(state, CoreEvent::CredentialWritten(self));
         if let Some(adopt) = &self.adopt {
-            state.record_adopter(&self.name, adopt.version, actor);
+            state.record_supplier(&self.name, adopt.version, actor);
         }
 
         state.reevaluate_selectors(&self.name);

@@ -101,6 +101,14 @@ impl State {
         targets.find_map(|target| self.access_credential(&ManagedSystem::Target(target.name.clone())))
     }
 
+    /// The credential that rotates Revolve's login at a target or store.
+    pub(crate) fn credential_rotating_access(&self, system: &ManagedSystem) -> Option<&Credential> {
+        match system {
+            ManagedSystem::Target(name) => self.credential_rotating_admin(self.targets().get(name)?),
+            ManagedSystem::Store(_) => self.access_credential(system),
+        }
+    }
+
     /// Returns the other targets with the same server and the same administrative user.
     pub fn targets_with_same_admin<'a>(&'a self, target: &'a Target) -> impl Iterator<Item = &'a Target> {
         let admin = |target: &'a Target| target.params.get("admin_user").map(|user| user.trim());

@@ -7,6 +7,7 @@
 //! - The label `operator-paths` of an approved store names the paths at which operators may put any content.
 //! - The name of an admin's target or store stays reserved after its removal, and so does that of a credential at such
 //!   a target, because applications and admins may still trust it.
+//! - From feature level 6 on, a target or store also records who supplied its secret, for when that person leaves.
 
 use std::collections::BTreeMap;
 
@@ -16,12 +17,20 @@ use crate::{
     Actor, State,
     access::token::Role,
     apply::{Apply, check},
-    caps,
+    caps, hooks,
     level::Level,
     name::{CredentialName, StoreName, TargetName},
     outcome::{CommandEffect, CommandOutcome},
-    resource::{ResourceKind, store::Store, target::Target, teams::matches_pattern},
+    resource::{
+        ResourceKind,
+        credential::{Credential, ManagedSystem},
+        store::Store,
+        target::Target,
+        teams::matches_pattern,
+    },
+    stored,
     table::{Row, Table},
+    time::Time,
 };
 
 /// Its value is a list of paths, separated by spaces. A `*` at the end of one matches any further text.
@@ -34,6 +43,17 @@ pub struct Provenance {
     pub operator: Option<String>,
     /// Whether the resource is a destination for secrets that no admin is known to have chosen.
     pub needs_approval: bool,
+    /// `None` if the resource has no secret, or if that was stored below feature level 6.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub supplier: Option<SecretSupplier>,
+}
+
+/// Who supplied the secret of a target or store, and when.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SecretSupplier {
+    /// In lower case. `None` if the token was not a personal one, such as the cluster's first token.
+    pub person: Option<String>,
+    pub at: Time,
 }
 
 impl Row for Provenance {
@@ -190,11 +210,16 @@ impl State {
         actor: &Actor,
     ) -> ProvenanceUpdate {
         let (old, operator) = (self.provenances().get(&resource).cloned(), self.operator_behind(actor));
+        let supplier = if self.has_new_secret(declaration) {
+            self.supplier_behind(actor)
+        } else {
+            old.as_ref().and_then(|row| row.supplier.clone())
+        };
         let row = match declaration {
             Declaration::Target(put) => self.target_provenance(put, operator, old),
             Declaration::Store(put) => self.store_provenance(put, operator, old),
             Declaration::Credential(name) if !self.credentials().contains(name) => {
-                operator.is_some().then_some(Provenance { operator, needs_approval: false })
+                operator.is_some().then_some(Provenance { operator, ..Provenance::default() })
             }
             Declaration::Credential(_) | Declaration::Consumer if operator.is_some() => old,
             // An admin approves a resource by applying it.
@@ -203,7 +228,52 @@ impl State {
                 .map(|row| Provenance { needs_approval: false, ..row }),
             Declaration::Consumer => None,
         };
-        ProvenanceUpdate { resource, row, reservation: None }
+        ProvenanceUpdate { resource, row: row.map(|row| Provenance { supplier, ..row }), reservation: None }
+    }
+
+    fn has_new_secret(&self, declaration: Declaration<'_>) -> bool {
+        match declaration {
+            Declaration::Target(put) => {
+                put.admin.is_some() && self.targets().get(&put.name).is_none_or(|old| old.admin != put.admin)
+            }
+            Declaration::Store(put) => {
+                put.access.is_some()
+                    && self.stores().get(&put.name).is_none_or(|old| old.access != put.access)
+            }
+            Declaration::Credential(_) | Declaration::Consumer => false,
+        }
+    }
+
+    /// A restore has no token. It supplies nothing, but puts back an earlier secret: see [`Self::copy_metadata`].
+    fn supplier_behind(&self, actor: &Actor) -> Option<SecretSupplier> {
+        if self.level() < Level::SIXTH || actor.token.is_none() {
+            return None;
+        }
+        let person = hooks::person_behind(self, actor).map(str::to_lowercase);
+        Some(SecretSupplier { person, at: self.now() })
+    }
+
+    /// The targets and stores whose declared secret no rotation has replaced, each with its supplier if that is known.
+    pub(crate) fn supplied_secrets(&self) -> impl Iterator<Item = (ManagedSystem, Option<&str>)> {
+        let targets = self.targets().values().filter(|target| target.admin.is_some());
+        let stores = self.stores().values().filter(|store| store.access.is_some());
+        let targets = targets.map(|target| ManagedSystem::Target(target.name.clone()));
+        let stores = stores.map(|store| ManagedSystem::Store(store.name.clone()));
+        targets.chain(stores).filter_map(move |system| {
+            let supplier = self.provenances().get(&system.to_string()).and_then(|row| row.supplier.as_ref());
+            let since = supplier.map_or(Time(0), |supplier| supplier.at);
+            let is_replaced =
+                self.credential_rotating_access(&system).is_some_and(|it| self.is_rotated_since(it, since));
+            (!is_replaced).then_some((system, supplier.and_then(|supplier| supplier.person.as_deref())))
+        })
+    }
+
+    /// Whether every published value that still works is from a rotation since then. An adopted value is never verified.
+    fn is_rotated_since(&self, credential: &Credential, since: Time) -> bool {
+        let Some(current) = credential.current else { return false };
+        self.versions_of(&credential.name)
+            .filter(|version| version.state.is_live() && version.number <= current)
+            .all(|version| version.verified.is_some() && version.created >= since)
     }
 
     pub(crate) fn plan_removal(&self, resource: String) -> ProvenanceUpdate {
@@ -246,7 +316,7 @@ impl State {
         let belongs_to_caller =
             put.admin.is_some() || stored.is_none_or(|stored| is_admin && stored.admin.is_none());
         if belongs_to_caller {
-            return Some(Provenance { operator, needs_approval: false });
+            return Some(Provenance { operator, ..Provenance::default() });
         }
         old.map(|old| Provenance { needs_approval: old.needs_approval && !is_admin, ..old })
     }
@@ -260,7 +330,7 @@ impl State {
         let needs_approval = operator.is_some();
         // A new store, or one with a new secret, belongs to the caller.
         let (Some(stored), None) = (self.stores().get(&put.name), &put.access) else {
-            return Some(Provenance { operator, needs_approval });
+            return Some(Provenance { operator, needs_approval, supplier: None });
         };
         // The state machine does not know the kinds of stores, so every parameter but a timeout counts as the address.
         let is_address = |(name, _): &(&String, &String)| !name.ends_with("timeout");
@@ -282,8 +352,15 @@ impl State {
     /// as an admin's approval. The labels of credentials, identities and stores decide access, and stay as they are.
     pub(crate) fn copy_metadata(&mut self, kind: ResourceKind, resource: &str, earlier: &Self) {
         let resource = resource.to_owned();
-        match earlier.provenances().get(&resource) {
-            Some(provenance) => self.resource.provenances.put(resource.clone(), provenance.clone()),
+        let mut provenance = earlier.provenances().get(&resource).cloned();
+        // The resource still has a supplier only if the restore has kept its present secret.
+        if let Some(supplier) = self.provenances().get(&resource).and_then(|row| row.supplier.clone()) {
+            let unrecorded =
+                Provenance { needs_approval: kind == ResourceKind::Store, ..Provenance::default() };
+            provenance = Some(Provenance { supplier: Some(supplier), ..provenance.unwrap_or(unrecorded) });
+        }
+        match provenance {
+            Some(provenance) => self.resource.provenances.put(resource.clone(), provenance),
             None => drop(self.resource.provenances.remove(&resource)),
         }
         if !matches!(kind, ResourceKind::Credential | ResourceKind::Store | ResourceKind::Identity) {

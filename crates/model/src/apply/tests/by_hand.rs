@@ -1,8 +1,10 @@
 //! Manual targets: a rotation waits for confirmation, and workers skip it.
 
+use super::access::token;
 use super::findings::findings_of;
 use super::machine::{Machine, adopt, consumer, credential, identity, schedule, sealed, target};
 use crate::{
+    access::token::Role,
     command::{
         AbortRotation, AnnounceNode, ConfirmStep, PutConsumer, PutCredential, PutTarget, RaiseLevel,
         RecordDeparture, ReportReachable,
@@ -97,7 +99,8 @@ fn only_the_person_who_supplied_a_value_exposes_it_by_leaving() {
         let id = machine.trigger();
         let reserved = StepOutcome::Reserved { principal: "shop".into(), foreign_keys: Vec::new() };
         machine.attempt(Job::Rotation(id), Step::Prepare, reserved);
-        machine.ok_by("bob", confirm(id, Some("key-2")));
+        machine.ok(token("bob", Role::Operator));
+        machine.ok_with_token("bob", confirm(id, Some("key-2")));
         machine.perform(id, &[Step::Publish]);
         machine.wait_until(machine.rotation(id).drain_until.unwrap());
         machine.ok_by("carol", confirm(id, None));

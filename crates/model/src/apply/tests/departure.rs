@@ -4,19 +4,20 @@ use super::{
     Machine,
     access::token,
     findings::{finding_objects, findings_of},
-    machine::{adopt, alternating, credential, single},
+    machine::{adopt, alternating, credential, schedule, sealed, single, target},
     name,
 };
 use crate::{
-    Actor,
     access::token::Role,
     command::{
-        IssueToken, PauseSchedule, PutCredential, RaiseLevel, RecordDeparture, RecordSecretRead,
-        StampedCommand,
+        IssueToken, PauseSchedule, PutCredential, PutStore, PutTarget, RaiseLevel, RecordDeparture,
+        RecordSecretRead,
     },
     finding::Kind,
     level::Level,
     process::{attempt::Step, rotation::RotationCause},
+    restore::UndoParams,
+    time::Span,
 };
 
 fn machine() -> Machine {
@@ -31,8 +32,7 @@ fn a_person_who_supplied_an_adopted_value_knows_it() {
     machine.ok(RaiseLevel { to: Level::NEWEST });
     machine.ok(token("eve", Role::Operator));
     let put = PutCredential { adopt: Some(adopt(&single())), ..credential("orders-db", single()) };
-    let actor = Actor { token: Some("eve".into()), .."eve".into() };
-    machine.state.apply(&StampedCommand { at: machine.now, actor, command: put.into() }).unwrap();
+    machine.ok_with_token("eve", put);
     machine.ok(RecordDeparture { owner: "eve".into(), has_left: true, reason: "resigned".into() });
     assert_eq!(finding_objects(&machine, Kind::SecretExposed), ["credential/orders-db"]);
 }
@@ -104,4 +104,104 @@ fn a_departure_respects_a_paused_schedule_and_raises_findings() {
             .ends_with("No rotation is replacing it, so revoke it.")
     );
     assert!(findings_of(&machine, Kind::PersonLeft)[0].text.ends_with("which still work: ci."));
+}
+
+fn db(secret: Option<u8>) -> PutTarget {
+    PutTarget { admin: secret.map(sealed), ..target("db") }
+}
+
+fn vault(secret: Option<u8>) -> PutStore {
+    PutStore {
+        name: name("vault"),
+        kind: "vault".into(),
+        params: Default::default(),
+        access: secret.map(sealed),
+    }
+}
+
+/// Eve has supplied the secrets of the target `db` and the store `vault`. Bob has a token too.
+fn supplied_by_eve() -> Machine {
+    let mut machine = Machine::with_target();
+    machine.ok(RaiseLevel { to: Level::NEWEST });
+    machine.ok(token("eve", Role::Operator));
+    machine.ok(token("bob", Role::Operator));
+    machine.ok_with_token("eve", db(Some(3)));
+    machine.ok_with_token("eve", vault(Some(3)));
+    machine
+}
+
+fn exposed(machine: &Machine) -> Vec<String> {
+    let mut objects = finding_objects(machine, Kind::SecretExposed);
+    objects.sort();
+    objects
+}
+
+#[test]
+fn an_admin_secret_is_exposed_from_its_suppliers_departure_until_another_is_applied() {
+    let mut machine = supplied_by_eve();
+    leave(&mut machine, "carol");
+    assert_eq!(exposed(&machine), [""; 0]);
+    leave(&mut machine, "Eve");
+    for (secret, expected) in [(None, vec!["store/vault", "target/db"]), (Some(4), vec![])] {
+        machine.ok_with_token("bob", db(secret));
+        machine.ok_with_token("bob", vault(secret));
+        assert_eq!(exposed(&machine), expected);
+    }
+}
+
+#[test]
+fn only_a_later_rotation_replaces_a_supplied_admin_secret() {
+    let mut machine = supplied_by_eve();
+    let mut put = PutCredential { adopt: Some(adopt(&single())), ..credential("orders-db", single()) };
+    put.settings.access_for = Some(Box::new(name("target/db")));
+    machine.ok(put);
+    machine.ok(schedule("nightly", "orders-db"));
+    for person in ["eve", "bob"] {
+        if person == "bob" {
+            machine.wait(Span::minutes(1));
+            machine.ok_with_token("bob", db(Some(4)));
+        }
+        leave(&mut machine, person);
+        assert_eq!(exposed(&machine), ["store/vault", "target/db"], "{person}");
+        let id = machine.trigger();
+        machine.run(id);
+        assert_eq!(exposed(&machine), ["store/vault"], "{person}");
+    }
+}
+
+#[test]
+fn an_undo_keeps_the_supplier_with_the_secret() {
+    // A target that has moved gets its earlier secret back.
+    for (has_moved, expected) in [(false, vec!["store/vault"]), (true, vec!["store/vault", "target/db"])] {
+        let mut machine = supplied_by_eve();
+        let earlier = machine.state.clone();
+        let mut put = db(Some(4));
+        if has_moved {
+            put.params.insert("host".into(), "other.internal".into());
+        }
+        machine.ok_with_token("bob", put);
+        machine.state.undo_declarations(&UndoParams {
+            earlier: &earlier,
+            before_removal: &Default::default(),
+            reseal: &|_, request| Ok(request.sealed.clone()),
+            by: "alice",
+        });
+        leave(&mut machine, "eve");
+        assert_eq!(exposed(&machine), expected);
+    }
+}
+
+#[test]
+fn a_departure_names_the_admin_secrets_whose_supplier_is_unknown() {
+    // The target is from before the upgrade, and the store is declared with the cluster's first token.
+    let mut machine = machine();
+    machine.ok(token("admin", Role::Admin));
+    machine.ok_with_token("admin", vault(Some(3)));
+    leave(&mut machine, "ada");
+    let text = findings_of(&machine, Kind::PersonLeft).remove(0).text;
+    assert!(text.ends_with("that the person may know: target/db, store/vault."), "{text}");
+
+    let mut machine = supplied_by_eve();
+    leave(&mut machine, "ada");
+    assert_eq!(findings_of(&machine, Kind::PersonLeft), []);
 }

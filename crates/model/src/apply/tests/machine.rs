@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fmt::Debug, str::FromStr};
 
 use crate::{
-    State,
+    Actor, State,
     command::{
         AcknowledgeEvents, AdoptedSecret, BeginAttempt, Command, ConsumerAck, CreateRevocation,
         FinishAttempt, PutConsumer, PutCredential, PutIdentity, PutSchedule, PutTarget, Receipt,
@@ -122,6 +122,11 @@ impl Machine {
 
     pub(super) fn ok(&mut self, command: impl Into<Command>) -> CommandEffect {
         self.ok_by("alice", command)
+    }
+
+    /// Acts with a token whose principal is its name.
+    pub(super) fn ok_with_token(&mut self, token: &str, command: impl Into<Command>) -> CommandEffect {
+        self.ok_by(&Actor { token: Some(token.into()), ..token.into() }.audit_name(), command)
     }
 
     pub(super) fn refused_by(&mut self, actor: &str, code: Code, command: impl Into<Command>) {

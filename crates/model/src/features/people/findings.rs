@@ -3,6 +3,7 @@
 use crate::{
     caps,
     finding::{Finding, Kind, derive::FindingSearch, sanitize_line},
+    resource::credential::ManagedSystem,
 };
 
 impl<'a> FindingSearch<'a> {
@@ -38,6 +39,39 @@ impl<'a> FindingSearch<'a> {
                 )
                 .with_owners([self.selected_owner_of(name)?]),
             )
+        })
+    }
+
+    /// The secrets of targets and stores that were supplied by a person who has left.
+    pub(crate) fn admin_secrets_exposed(self) -> impl Iterator<Item = Finding> + 'a {
+        let state = self.state;
+        let secrets = (!state.departures().is_empty()).then(|| state.supplied_secrets());
+        secrets.into_iter().flatten().filter_map(move |(system, supplier)| {
+            let departure = state.departure_of(supplier?)?;
+            let owners = match &system {
+                ManagedSystem::Target(name) => self.selected_owners_at(name)?,
+                ManagedSystem::Store(_) => self.selector.is_empty().then(Vec::new)?,
+            };
+            let (advice, next_step) = match state.credential_rotating_access(&system) {
+                Some(credential) => (
+                    format!("A rotation of `{}` replaces it.", credential.name),
+                    credential.rotation.map_or_else(
+                        || format!("revolve rotate {}", credential.name),
+                        |id| format!("revolve rotation get {id}"),
+                    ),
+                ),
+                None => (
+                    "Replace it there, so that the old value no longer works.".to_owned(),
+                    format!("apply `{system}` with a new secret"),
+                ),
+            };
+            let text = format!(
+                "`{}` has left, and supplied the secret with which Revolve logs in to `{system}`. {advice}",
+                sanitize_line(&departure.owner)
+            );
+            let finding =
+                Finding::new(Kind::SecretExposed, system.to_string(), departure.at, text, next_step);
+            Some(finding.with_owners(owners))
         })
     }
 

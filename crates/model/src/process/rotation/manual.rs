@@ -48,7 +48,6 @@ impl Apply for ConfirmStep {
     /// One confirmation covers all steps up to the next manual change: installing includes verifying, and retiring
     /// includes checking that the login is refused.
     fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
-        let actor = actor.principal.as_str();
         check::required_text("evidence", &self.evidence, Code::TextRequired)?;
         let rotation = state.open_rotation(self.id)?;
         let job = Job::Rotation(self.id);
@@ -62,7 +61,7 @@ impl Apply for ConfirmStep {
             state.check_restore_confirmed(step.as_str())?;
         }
         state.check_data_key_usable(self.sealed.as_ref())?;
-        let note = format!("{actor} says so: {}", self.evidence);
+        let note = format!("{} says so: {}", actor.principal, self.evidence);
         let mut outcome = match (step, &self.sealed) {
             (Step::Install, Some(sealed)) => {
                 check::required_text("principal", &self.principal, Code::TextRequired)?;
@@ -89,8 +88,11 @@ impl Apply for ConfirmStep {
         };
         loop {
             state.finish_rotation_step(self.id, &outcome)?;
-            if matches!(outcome, StepOutcome::Issued { .. }) {
-                state.record_supplier(self.id, actor);
+            if matches!(outcome, StepOutcome::Issued { .. })
+                && let Some((credential, version)) =
+                    state.rotations().get(&self.id).and_then(|it| Some((it.credential.clone(), it.to?)))
+            {
+                state.record_supplier(&credential, version, actor);
             }
             match state.pending_manual_step(job) {
                 Some(Step::Verify | Step::Sever | Step::ProveRefused) => {
@@ -156,17 +158,6 @@ impl State {
             text.to_owned()
         };
         (param, text)
-    }
-
-    /// A person who supplies a rotation's new value knows it as well as one who has read it.
-    fn record_supplier(&mut self, id: RotationId, person: &str) {
-        if self.level() < Level::SIXTH {
-            return;
-        }
-        let Some(rotation) = self.rotations().get(&id) else { return };
-        if let Some(version) = rotation.to {
-            self.record_read_by_person(&rotation.credential.clone(), version, person);
-        }
     }
 
     fn awaits_store_check(&self, job: Job) -> bool {

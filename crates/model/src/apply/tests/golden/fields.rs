@@ -30,7 +30,7 @@ fn controls_of_legacy_keys_keep_their_fields() {
 fn rows_and_commands_of_level_5_keep_their_numbers_and_fields() {
     use crate::resource::provenance::{Provenance, Reservation};
     assert_eq!([Provenance::TAG, Reservation::TAG, AuthorizationBasis::TAG], [251, 252, 253]);
-    let provenance = Provenance { operator: Some("ci".into()), needs_approval: true };
+    let provenance = Provenance { operator: Some("ci".into()), needs_approval: true, supplier: None };
     let record = RecordProvenance { resources: [("store/a".into(), (2, provenance))].into() };
     assert_eq!(
         serde_json::to_string(&(&record, Reservation { target: Some(name("t")) })).unwrap(),

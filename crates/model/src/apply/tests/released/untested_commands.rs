@@ -15,7 +15,7 @@ pub fn history() -> Vec<StampedCommand> {
     let decision = PolicyDecision { policy_version: 99, verdict, request: "{}".into() };
     let admin = || Actor::from("admin");
     let outdated = || Actor { decision: Some(Box::new(decision.clone())), ..admin() };
-    let provenance = Provenance { operator: Some("ann".into()), needs_approval: true };
+    let provenance = Provenance { operator: Some("ann".into()), needs_approval: true, supplier: None };
     let record = RecordProvenance { resources: [("store/vault".to_owned(), (0, provenance))].into() };
     let revoked = RecordIssuerRevocation { recipe: "github-token".into(), detail: "1 value".into() };
     let target = crate::command::PutTarget {
