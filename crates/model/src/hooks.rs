@@ -9,7 +9,7 @@ pub(crate) use crate::features::{
     FeatureTables, commands_with_features,
     leaks::{LeakIndex as FeatureIndex, fingerprint::LeakSubject},
     leases::task::Task,
-    people::{departure::Departure, directory::DirectoryUser},
+    people::{departure::Departure, directory::DirectoryUser, removal::Exposure},
 };
 use crate::{
     Actor, State,
@@ -68,6 +68,8 @@ pub(crate) enum CoreEvent<'a> {
     /// The credential is about to be removed, and its login keeps working.
     CredentialReleased(&'a CredentialName),
     CredentialRemoved(&'a CredentialName),
+    /// A credential, target or store was removed while a person who has left knew its secret.
+    ExposedResourceRemoved(Box<Exposure>),
     /// A certificate that had this trust bundle as its issuer was declared again or removed.
     IssuerLeft(Option<CredentialName>),
     /// A target was declared or removed. `added` is the network of a declared target.
@@ -144,6 +146,7 @@ pub(crate) fn announce(state: &mut State, event: CoreEvent<'_>) {
             state.forget_lost_secret(credential);
             state.remove_control_watch(credential);
         }
+        CoreEvent::ExposedResourceRemoved(exposure) => state.record_exposure(*exposure),
         CoreEvent::IssuerLeft(issuer) => state.check_issuer_wait(issuer),
         CoreEvent::TargetNetworksChanged { added } => state.sync_networks(added),
         CoreEvent::TokensInvalidated(is_affected) => state.revoke_live_tokens(is_affected),
@@ -310,6 +313,11 @@ pub(crate) fn owner_left_at(state: &State, owner: &str) -> Option<Time> {
 /// Whether a person who has left knows a value of the credential that still works.
 pub(crate) fn is_exposed(state: &State, credential: &Credential) -> bool {
     state.exposing_departure(credential).is_some()
+}
+
+/// What remains to be reported if the resource `kind/name` is removed now.
+pub(crate) fn find_exposure(state: &State, resource: &str) -> Option<Exposure> {
+    state.exposure_after_removal(resource)
 }
 
 /// Whether the revocation ends access at a gate, and so has an effect even if no version is live. `is_repeat` says

@@ -91,7 +91,11 @@ impl State {
 
     fn transition(&mut self, command: &Command, actor: &Actor, records_provenance: bool) -> CommandOutcome {
         let provenance = if records_provenance { self.plan_provenance(command, actor) } else { None };
+        let exposure = if command.removes() { hooks::find_exposure(self, &command.object()) } else { None };
         let effect = command.apply(self, actor)?;
+        if let Some(exposure) = exposure {
+            hooks::announce(self, CoreEvent::ExposedResourceRemoved(Box::new(exposure)));
+        }
         if let Some(update) = provenance {
             self.update_provenance(update);
         }

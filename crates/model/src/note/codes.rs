@@ -249,6 +249,10 @@ note_codes! {
     IssuedTokensWork "replace the tokens that they issued, which work on: {tokens}",
     SuppliersUnknown "Revolve does not know who supplied the secrets of these targets and stores, so replace any \
         that the person may know: {systems}",
+    ExposedCredentialRemoved "`{person}` has left and knows a secret of `{users}` at `{target}`. Revolve no longer \
+        manages it as credential `{name}`, so replace or disable it at the target.",
+    ExposedSystemRemoved "`{person}` has left and supplied the secret of `{resource}`, which has been removed \
+        from Revolve. Replace or disable that secret.",
     UsageObserved "`{identity}` by {noun} `{name}` {description}",
     UseRefused "was refused by `{target}`: {rights}",
     UseNew "did something new: {new}; baseline of {runs}: {usual}",

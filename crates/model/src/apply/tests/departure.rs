@@ -10,8 +10,8 @@ use super::{
 use crate::{
     access::token::Role,
     command::{
-        IssueToken, PauseSchedule, PutCredential, PutStore, PutTarget, RaiseLevel, RecordDeparture,
-        RecordSecretRead,
+        CloseFinding, IssueToken, PauseSchedule, PutCredential, PutStore, PutTarget, RaiseLevel,
+        RecordDeparture, RecordSecretRead, ReleaseCredential, RemoveStore, RemoveTarget,
     },
     finding::Kind,
     level::Level,
@@ -204,4 +204,25 @@ fn a_departure_names_the_admin_secrets_whose_supplier_is_unknown() {
     let mut machine = supplied_by_eve();
     leave(&mut machine, "ada");
     assert_eq!(findings_of(&machine, Kind::PersonLeft), []);
+}
+
+#[test]
+fn a_removal_leaves_the_finding_of_an_exposed_secret_open() {
+    for (leaver, count) in [("eve", 3), ("carol", 0)] {
+        let mut machine = supplied_by_eve();
+        let put = PutCredential { adopt: Some(adopt(&single())), ..credential("orders-db", single()) };
+        machine.ok_with_token("eve", put);
+        machine.ok(schedule("nightly", "orders-db"));
+        machine.ok(PauseSchedule { name: name("nightly"), reason: "the sale".into(), until: None });
+        leave(&mut machine, leaver);
+        machine.ok(ReleaseCredential { name: name("orders-db"), reason: "managed elsewhere".into() });
+        machine.ok(RemoveTarget { name: name("db") });
+        machine.ok(RemoveStore { name: name("vault") });
+        let findings = findings_of(&machine, Kind::SecretExposed);
+        assert_eq!(findings.len(), count, "{findings:?}");
+        for finding in findings {
+            machine.ok(CloseFinding { id: finding.id.unwrap(), reason: "disabled".into() });
+        }
+        assert_eq!(exposed(&machine), [""; 0]);
+    }
 }

@@ -11,6 +11,7 @@ mod findings;
 mod leaver;
 mod ledger;
 pub mod person;
+pub(crate) mod removal;
 mod replay;
 
 owned_tables! {

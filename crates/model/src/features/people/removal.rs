@@ -1,0 +1,41 @@
+//! Removing a credential, target or store does not end its secret. If a person who has left knows that secret, the
+//! derived finding would vanish with the resource, so a recorded one takes its place.
+
+use crate::{
+    State,
+    finding::Kind,
+    level::Level,
+    name::CredentialName,
+    note::{Note, note},
+};
+
+/// The finding to record once the removal has succeeded.
+pub(crate) struct Exposure {
+    object: String,
+    text: Note,
+    owners: Vec<String>,
+}
+
+impl State {
+    pub(crate) fn exposure_after_removal(&self, resource: &str) -> Option<Exposure> {
+        if self.level() < Level::SIXTH || self.departures().is_empty() {
+            return None;
+        }
+        // A new resource with this name may get a derived finding of its own.
+        let object = format!("{resource}/removed");
+        if let Some(name) = resource.strip_prefix("credential/") {
+            let credential = self.credentials().get(&name.parse::<CredentialName>().ok()?)?;
+            let person = &self.exposing_departure(credential)?.owner;
+            let users = credential.strategy.usernames().join("` or `");
+            let text = note!(ExposedCredentialRemoved, person, users, credential.target, name);
+            return Some(Exposure { object, text, owners: self.owners_of([&credential.identity]) });
+        }
+        let (_, supplier) = self.supplied_secrets().find(|(system, _)| system.to_string() == resource)?;
+        let person = &self.departure_of(supplier?)?.owner;
+        Some(Exposure { object, text: note!(ExposedSystemRemoved, person, resource), owners: Vec::new() })
+    }
+
+    pub(crate) fn record_exposure(&mut self, exposure: Exposure) {
+        self.record_finding(Kind::SecretExposed, exposure.object, exposure.text, exposure.owners);
+    }
+}
