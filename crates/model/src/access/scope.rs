@@ -1,7 +1,8 @@
 //! Decides what a token that is limited to certain environments or owners may change.
 //!
 //! Each command lists what it touches, and one role of the token must cover all of that. Only declarations count: the
-//! owner of an identity, consumer or freeze, and the teams that an admin has given to a target or store.
+//! owner of an identity, consumer or freeze, and the teams that an admin has given to a target or store. A limit
+//! to an owner who has left allows nothing.
 
 use crate::{
     State,
@@ -10,6 +11,7 @@ use crate::{
         token::{Role, ScopedRole, Token},
     },
     feed::event::RevocationSubject,
+    hooks,
     level::Level,
     name::{
         ConsumerName, CredentialName, FreezeName, GrantId, IdentityName, RotationId, ScheduleName, TargetName,
@@ -98,14 +100,20 @@ impl State {
         }
         let held = token.roles();
         // A token's only role is kept even if `roles` lacks it, because the caller checks that permission separately.
-        let usable = Vec::from_iter(held.iter().filter(|it| held.len() == 1 || roles.contains(&it.role)));
+        let suitable = Vec::from_iter(held.iter().filter(|it| held.len() == 1 || roles.contains(&it.role)));
+        let usable = Vec::from_iter(suitable.iter().filter_map(|it| self.without_departed_owners(it)));
         let violations = usable.iter().map(|limits| {
             let check = ScopeCheck { state: self, limits };
             Vec::from_iter(scopes.iter().filter_map(|scope| check.describe_violation(scope)))
         });
         // The role that comes closest gives the most useful reason.
         let Some(closest) = violations.min_by_key(Vec::len) else {
-            return Some(format!("`{}` has no role that may do this", token.principal));
+            return Some(match suitable.first() {
+                Some(it) => {
+                    format!("`{}` acts only for {}, who has left", token.principal, it.owners.join(", "))
+                }
+                None => format!("`{}` has no role that may do this", token.principal),
+            });
         };
         let reason = closest.first()?;
         if token.scoped_roles.is_empty() {
@@ -115,6 +123,16 @@ impl State {
         let limits =
             usable.iter().map(|it| format!("{} only for {}", it.role.as_str(), it.describe_limits()));
         Some(format!("`{}` is {}, and this {reason}", token.principal, Vec::from_iter(limits).join(" and ")))
+    }
+
+    /// Returns `None` if all owners have left, because an empty list would mean no limit.
+    fn without_departed_owners(&self, limits: &ScopedRole) -> Option<ScopedRole> {
+        let mut remaining = limits.clone();
+        // The secrets of an owner who has left can still leak, so a scanner keeps reporting them.
+        if self.level() >= Level::SIXTH && limits.role != Role::Scanner {
+            remaining.owners.retain(|owner| hooks::owner_left_at(self, owner).is_none());
+        }
+        (limits.owners.is_empty() || !remaining.owners.is_empty()).then_some(remaining)
     }
 
     pub(crate) fn scopes_of_freeze(&self, name: &FreezeName) -> Vec<ChangeScope<'_>> {

@@ -261,7 +261,7 @@ pub(super) const WORDING: &[(NoteCode, &str)] = &[
     ),
     (
         NoteCode::PersonLeft,
-        "`{person}` has left, and Revolve has ended any personal tokens and break-glass grants that they had \
+        "`{person}` has left, and Revolve has ended any personal or team tokens and break-glass grants that they had \
          (tokens: {tokens}, grants: {ended_grants}). Check what other access they had.",
     ),
     (

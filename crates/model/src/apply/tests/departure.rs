@@ -8,7 +8,7 @@ use super::{
     name,
 };
 use crate::{
-    access::token::Role,
+    access::{scope::ChangeScope, token::Role},
     command::{
         CloseFinding, IssueToken, PauseSchedule, PutCredential, PutStore, PutTarget, RaiseLevel,
         RecordDeparture, RecordSecretRead, ReleaseCredential, RemoveStore, RemoveTarget,
@@ -225,4 +225,30 @@ fn a_removal_leaves_the_finding_of_an_exposed_secret_open() {
         }
         assert_eq!(exposed(&machine), [""; 0]);
     }
+}
+
+#[test]
+fn no_token_acts_for_a_dissolved_team() {
+    let mut machine = machine();
+    let limited = |text: &str, owners: &[&str]| IssueToken {
+        owners: owners.iter().map(|owner| (*owner).to_owned()).collect(),
+        ..token(text, Role::Operator)
+    };
+    let stored = |machine: &Machine, text: &str| machine.state.tokens().get(&name(text)).unwrap().clone();
+    let may_change_orders = |machine: &Machine, text: &str| {
+        let identity = name("orders");
+        let scopes = [ChangeScope::Identity(&identity)];
+        machine.state.find_violation(&stored(machine, text), &[Role::Operator], &scopes).is_none()
+    };
+    machine.ok(limited("own", &["Payments"]));
+    machine.ok(limited("shared", &["payments", "billing"]));
+    machine.ok(limited("unlimited", &[]));
+    leave(&mut machine, "payments");
+    machine.ok(limited("later", &["payments"]));
+    let tokens = ["own", "shared", "later", "unlimited"];
+    assert_eq!(tokens.map(|text| stored(&machine, text).revoked.is_some()), [true, false, false, false]);
+    assert_eq!(tokens.map(|text| may_change_orders(&machine, text)), [false, false, false, true]);
+
+    machine.ok(RecordDeparture { owner: "payments".into(), has_left: false, reason: "a mistake".into() });
+    assert!(may_change_orders(&machine, "shared"));
 }

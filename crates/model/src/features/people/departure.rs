@@ -4,6 +4,7 @@
 //!   has recorded or confirmed.
 //! - Personal tokens and unsealed break-glass grants are revoked. Machine tokens and tokens that the person issued keep
 //!   working, and a finding lists them. A departure that would revoke the last non-expiring admin token is refused.
+//! - From feature level 6 on, a token that is limited to owners is revoked when the last of them leaves.
 //! - A person knows a secret if they read or supplied a version that is still live, or own a login that has not been
 //!   rotated yet. No rotation starts during a pause, a hold, a rotation exception or an unconfirmed restore.
 //! - The secrets of targets and stores are only reported: those that the person supplied until they are replaced, and those

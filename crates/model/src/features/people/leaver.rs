@@ -1,4 +1,5 @@
-//! Determines what a departure covers: the leaver's names, and the personal tokens under those names.
+//! Determines what a departure covers: the leaver's names, the personal tokens under those names, and the tokens that are
+//! limited to the leaver as an owner.
 
 use std::collections::BTreeSet;
 
@@ -29,15 +30,27 @@ impl DepartedPerson {
 
     pub(super) fn live_tokens<'a>(&self, state: &'a State) -> Vec<&'a Token> {
         let belongs_to_leaver = |token: &&Token| {
-            token.is_live(state.now()) && self.acted_as(state, &token.principal, token.issued)
+            token.is_live(state.now())
+                && (self.acted_as(state, &token.principal, token.issued)
+                    || self.is_last_owner_of(state, token))
         };
         state.tokens().values().filter(belongs_to_leaver).collect()
+    }
+
+    /// Whether the token is limited to the leaver, such as a dissolved team, and to no owner who remains.
+    fn is_last_owner_of(&self, state: &State, token: &Token) -> bool {
+        if state.level() < Level::SIXTH {
+            return false;
+        }
+        let is_leaver = |owner: &str| self.names.iter().any(|name| is_same_name(name, owner));
+        token.owners.iter().any(|owner| is_leaver(owner))
+            && token.owners.iter().all(|owner| is_leaver(owner) || state.has_left(owner))
     }
 }
 
 impl State {
-    /// The valid tokens whose principal is any name of this owner, whether a person or a machine holds them. Tokens
-    /// that workloads obtained by exchanging a proof are excluded.
+    /// The valid tokens whose principal is any name of this owner, whether a person or a machine holds them, and those
+    /// that are limited to this owner. Tokens that workloads obtained by exchanging a proof are excluded.
     #[must_use]
     pub fn tokens_of_owner(&self, owner: &str) -> Vec<&Token> {
         let mut tokens = self.resolve_leaver(owner, self.directory_user_known_as(owner)).live_tokens(self);
