@@ -113,6 +113,21 @@ async fn the_guide_takes_an_admin_from_one_team_to_two() {
     assert!(code != Some(0) && output.contains("not covered by the subscription"), "{output}");
     let (_, refusal) = reader.run("revolve rotate shop --token-file billing.token").await;
     assert!(refusal.contains("credential `shop` of team-shop"), "{refusal}");
+
+    // The team's pattern `billing_*` covers no administrator.
+    let roles = "CREATE ROLE billing_dba CREATEROLE; CREATE ROLE billing_root SUPERUSER; \
+                 CREATE ROLE billing_member IN ROLE billing_dba; CREATE ROLE billing_job";
+    reader.postgres.admin().await.batch_execute(roles).await.unwrap();
+    for (user, is_refused) in [("dba", true), ("root", true), ("member", true), ("job", false)] {
+        let credential = format!(
+            "apiVersion: revolve/v1\nkind: Credential\nmetadata: {{name: billing-{user}}}\n\
+             spec: {{identity: billing, target: pg, strategy: single-user, usernames: [billing_{user}]}}\n"
+        );
+        fs::write(directory.join("matched.yaml"), credential).unwrap();
+        let (code, output) = reader.run("revolve apply -f matched.yaml --token-file billing.token").await;
+        assert_eq!(code != Some(0), is_refused, "{output}");
+        assert_eq!(output.contains("takes over the administrator"), is_refused, "{output}");
+    }
 }
 
 /// The host of someone who follows the tutorials.

@@ -55,6 +55,8 @@ pub enum TargetUse<'a> {
     Declare(Option<&'a Identity>),
     /// Managing a user without knowing its password.
     User(Option<&'a Identity>, &'a str),
+    /// The same for a user who can administer the target, which no pattern other than `*` covers.
+    Administrator(Option<&'a Identity>, &'a str),
     BreakGlass(&'a str),
     /// Something that can affect every user of the target.
     Everything,
@@ -261,7 +263,10 @@ impl ScopeCheck<'_> {
 
     fn target_violation(&self, name: &TargetName, usage: TargetUse<'_>) -> Option<String> {
         let target = self.state.targets().get(name)?;
-        let identity = if let TargetUse::Declare(identity) | TargetUse::User(identity, _) = usage {
+        let identity = if let TargetUse::Declare(identity)
+        | TargetUse::User(identity, _)
+        | TargetUse::Administrator(identity, _) = usage
+        {
             identity
         } else {
             None
@@ -277,6 +282,11 @@ impl ScopeCheck<'_> {
                 own.iter().any(|team| team.may_take_over(user, &teams, &target.break_glass_roles)),
                 format!("takes over `{user}` without its current password (`adoptPassword`)"),
                 "that name to the team's `users`",
+            ),
+            TargetUse::Administrator(_, user) => (
+                own.iter().any(|team| team.has_every_user() || team.users.iter().any(|it| it == user)),
+                format!("takes over the administrator `{user}`"),
+                "that exact name to the team's `users`",
             ),
             TargetUse::BreakGlass(role) => (
                 own.iter().any(|team| matches_any(&team.break_glass_roles, role)),

@@ -78,6 +78,10 @@ impl TargetKind for MySql {
         RightsComparison::OfUsers("accounts, privileges and roles")
     }
 
+    fn administrative_rights(&self) -> &'static [&'static str] {
+        &["ALL PRIVILEGES on *.*", "CREATE USER on *.*", "SUPER on *.*"]
+    }
+
     fn documentation(&self) -> KindDocs {
         docs::DOCS
     }

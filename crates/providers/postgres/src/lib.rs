@@ -86,6 +86,16 @@ impl TargetKind for Postgres {
         )
     }
 
+    fn administrative_rights(&self) -> &'static [&'static str] {
+        &[
+            "SUPERUSER",
+            "CREATEROLE",
+            "role pg_execute_server_program",
+            "role pg_read_server_files",
+            "role pg_write_server_files",
+        ]
+    }
+
     fn documentation(&self) -> KindDocs {
         docs::DOCS
     }

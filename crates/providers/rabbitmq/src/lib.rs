@@ -48,6 +48,10 @@ impl TargetKind for RabbitMq {
         )
     }
 
+    fn administrative_rights(&self) -> &'static [&'static str] {
+        &["tag administrator"]
+    }
+
     fn documentation(&self) -> KindDocs {
         docs::DOCS
     }

@@ -14,11 +14,12 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use model::{
     features::misuse::{TargetAccounts, TargetSession, TargetSurvey},
     process::attempt::Liveness,
+    resource::target::Target,
     time::Time,
 };
 use provider_sdk::{
-    Fault, Inspector, Material, PartialRead, PreflightIssue, Probe, Provider, Requirements, TEMPORARY_PREFIX,
-    ValueOrigin, preflight::fail_if_blocking,
+    Fault, Inspector, Material, PartialRead, PreflightIssue, Probe, Provider, Requirements, RightsByName,
+    TEMPORARY_PREFIX, ValueOrigin, preflight::fail_if_blocking,
 };
 
 use super::{StepTools, keys, rights};
@@ -97,6 +98,21 @@ pub async fn list_logins(
         Ok(logins)
     };
     thread_pool::run(secrets, list).await?
+}
+
+/// Lists the rights of these users, and leaves out those that do not exist.
+pub async fn list_user_rights(
+    target: Target,
+    access: Option<Material>,
+    users: BTreeSet<String>,
+    tools: Arc<dyn StepTools>,
+    within: Duration,
+) -> Result<RightsByName, Fault> {
+    thread_pool::run(Vec::from_iter(access.clone()), async move {
+        let provider = tools.provider(&target, access.as_ref())?;
+        respond_within(within, provider.inspector().list_rights(&users)).await?
+    })
+    .await?
 }
 
 /// Lists pairs of a user and a database that it uses.

@@ -41,8 +41,8 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use async_trait::async_trait;
 pub use bulk_ending::end_together;
 pub use check::{
-    TargetCheckReport, check, check_with_report, list_logins, list_user_databases, probe_login,
-    read_access_expiry, read_store_access_expiry, survey_target, try_login,
+    TargetCheckReport, check, check_with_report, list_logins, list_user_databases, list_user_rights,
+    probe_login, read_access_expiry, read_store_access_expiry, survey_target, try_login,
 };
 pub use former_server::{ControlledPlaces, FormerLogin, FormerRefusal, end_at_former_server};
 pub use grant_proof::TestedLeases;

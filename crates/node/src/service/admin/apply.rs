@@ -8,6 +8,7 @@ mod adoption_checks;
 mod commit;
 mod findable;
 mod notes;
+mod pattern_checks;
 mod pending_changes;
 mod permissions;
 mod plan;
@@ -88,6 +89,7 @@ pub(super) async fn apply_adoption(
         retired,
         &mut notes,
     )?;
+    pattern_checks::check_matched_users(call, [&before, &simulation.after], &planned).await?;
     permissions::add_notes([&before, &simulation.after], &planned, dry_run, &mut notes);
     readers::add_notes([&before, &simulation.after], &planned, dry_run, &mut notes);
     let mut notes = target_checks::check_targets(call, &before, &simulation, &planned, notes).await?;

@@ -236,12 +236,35 @@ fn login_takeover_reason(
     put: &PutCredential,
 ) -> Option<String> {
     let token = before.tokens().get(&call.caller.token)?;
+    let users = users_taken_over([before, after], change, put);
+    // Without new users there is nothing to check, so a request may include another team's unchanged credential.
+    if users.is_empty() {
+        return None;
+    }
+    let identity = after.identities().get(&put.identity)?;
+    let scopes =
+        users.into_iter().map(|user| ChangeScope::Target(&put.target, TargetUse::User(Some(identity), user)));
+    let scopes = Vec::from_iter([ChangeScope::Declared(identity)].into_iter().chain(scopes));
+    let reason = before.find_violation(token, call.permitted_roles(), &scopes)?;
+    Some(if change.may_accept_any_password {
+        format!("the target has not refused a wrong password, so the given one proves nothing; {reason}")
+    } else {
+        reason
+    })
+}
+
+/// The new users of a credential whose passwords the caller has not shown to know.
+pub(super) fn users_taken_over<'a>(
+    [before, after]: [&State; 2],
+    change: &PlannedChange,
+    put: &'a PutCredential,
+) -> Vec<&'a str> {
     // Keys that Revolve generates replace nothing at another system.
     let is_generated = |target| {
         target::kind_of(target).is_ok_and(|kind| kind.capabilities(target).origin == ValueOrigin::Generated)
     };
     if after.targets().get(&put.target).is_some_and(|it| it.profile().has_key_ring && is_generated(it)) {
-        return None;
+        return Vec::new();
     }
     let verified_username =
         if change.may_accept_any_password { None } else { change.verified_username.as_deref() };
@@ -249,21 +272,7 @@ fn login_takeover_reason(
     let is_owned = |user: &str| {
         verified_username == Some(user) || old.is_some_and(|old| old.strategy.usernames().contains(&user))
     };
-    let identity = after.identities().get(&put.identity)?;
-    let users = put.strategy.usernames().into_iter().filter(|user| !is_owned(user));
-    let scopes = users.map(|user| ChangeScope::Target(&put.target, TargetUse::User(Some(identity), user)));
-    let scopes = Vec::from_iter([ChangeScope::Declared(identity)].into_iter().chain(scopes));
-    // Without new users there is nothing to check, so a request may include another team's unchanged credential.
-    let takes_over_users = scopes.len() > 1;
-    if !takes_over_users {
-        return None;
-    }
-    let reason = before.find_violation(token, call.permitted_roles(), &scopes)?;
-    Some(if change.may_accept_any_password {
-        format!("the target has not refused a wrong password, so the given one proves nothing; {reason}")
-    } else {
-        reason
-    })
+    put.strategy.usernames().into_iter().filter(|user| !is_owned(user)).collect()
 }
 
 #[cfg(test)]
