@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use mysql_async::Row;
 use provider_sdk::{
     Fault, PreflightIssue, TEMPORARY_PREFIX,
-    access_report::{ANYONE, AccessFact, AccessQuery, AccessReport},
+    access_report::{ANYONE, AccessFact, AccessQuery, AccessReport, LOGIN_KEY_PREFIX},
 };
 
 use crate::{
@@ -160,7 +160,8 @@ async fn read_account_facts(session: &mut MySqlSession) -> Result<Vec<AccessFact
                     format!("{account} is a new account"),
                     format!("unless it is wanted, run DROP USER {account}"),
                 );
-                facts.push(AccessFact { key: Some(account), description, advice, beneficiaries: vec![user] });
+                let key = Some(format!("{LOGIN_KEY_PREFIX}{account}"));
+                facts.push(AccessFact { key, description, advice, beneficiaries: vec![user] });
             }
         }
     }

@@ -5,7 +5,10 @@ use futures::try_join;
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 use provider_sdk::{
     Fault, PreflightIssue, TEMPORARY_PREFIX,
-    access_report::{ANYONE, AccessFact, AccessQuery, AccessReport, INEXACT_KEY_SUFFIX, PASSWORD_KEY_PREFIX},
+    access_report::{
+        ANYONE, AccessFact, AccessQuery, AccessReport, INEXACT_KEY_SUFFIX, LOGIN_KEY_PREFIX,
+        PASSWORD_KEY_PREFIX,
+    },
 };
 use tokio_postgres::Row;
 
@@ -181,18 +184,20 @@ async fn read_password_facts(client: &AdminSession, logins: &[String]) -> Result
 /// Revolve removes them anyway.
 async fn read_server_facts(client: &AdminSession, request: &AccessQuery) -> Result<Vec<AccessFact>, Fault> {
     let (prefix, anyone) = (escape_literal(TEMPORARY_PREFIX), escape_literal(ANYONE));
+    let login = escape_literal(LOGIN_KEY_PREFIX);
     let text = format!(
-        "{REACH}, lasting AS MATERIALIZED (SELECT * FROM pg_roles WHERE NOT starts_with(rolname, {prefix})) \
-        SELECT concat_ws(' ', 'login', rolname, rolsuper, rolcreaterole, rolreplication, rolbypassrls), \
+        "{REACH}, lasting AS MATERIALIZED (SELECT * FROM pg_roles WHERE NOT starts_with(rolname, {prefix})), \
+        grantable AS (SELECT roleid FROM pg_auth_members WHERE admin_option AND member IN (SELECT oid FROM reach)) \
+        SELECT {login} || concat_ws(' ', rolname, rolsuper, rolcreaterole, rolreplication, rolbypassrls), \
             format('the login `%s` is new, or has other attributes', rolname), \
-            format('unless that is wanted, or a rotation has enabled it, run `ALTER ROLE %I NOLOGIN`', rolname), \
+            format('unless that is wanted, run `ALTER ROLE %I NOLOGIN`', rolname), \
             ARRAY[rolname::text] FROM lasting WHERE $3 AND rolcanlogin \
-        UNION ALL SELECT concat_ws(' ', 'member', granted.oid, member.oid, admin_option), \
+        UNION ALL SELECT CASE WHEN roleid IN (SELECT roleid FROM grantable) THEN '' ELSE {login} END \
+                || concat_ws(' ', 'member', granted.oid, member.oid, admin_option), \
             format('`%s` has become a member of `%s`', member.rolname, granted.rolname), \
             format('unless that is wanted, run `REVOKE %I FROM %I`', granted.rolname, member.rolname), ARRAY[member.rolname::text] \
             FROM pg_auth_members JOIN lasting AS granted ON granted.oid = roleid JOIN lasting AS member ON member.oid = pg_auth_members.member \
-            WHERE member.rolname <> current_user AND ($3 OR roleid IN \
-                (SELECT roleid FROM pg_auth_members WHERE admin_option AND pg_auth_members.member IN (SELECT oid FROM reach))) \
+            WHERE member.rolname <> current_user AND ($3 OR roleid IN (SELECT roleid FROM grantable)) \
         UNION ALL SELECT NULL, format('the temporary user was also made a member of `%s`', rolname), 'check what it did as that role', \
             ARRAY[{anyone}] FROM pg_auth_members JOIN lasting ON lasting.oid = roleid \
             WHERE member IN (SELECT oid FROM reach WHERE is_temporary) AND roleid NOT IN (SELECT oid FROM reach) \

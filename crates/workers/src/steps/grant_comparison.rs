@@ -13,7 +13,10 @@ use model::{
 };
 use provider_sdk::{
     Fault, Login, Probe, Provider, TEMPORARY_PREFIX,
-    access_report::{ANYONE, AccessFact, AccessQuery, AccessReport, INEXACT_KEY_SUFFIX, PASSWORD_KEY_PREFIX},
+    access_report::{
+        ANYONE, AccessFact, AccessQuery, AccessReport, INEXACT_KEY_SUFFIX, LOGIN_KEY_PREFIX,
+        PASSWORD_KEY_PREFIX,
+    },
 };
 use sha2::{Digest as _, Sha256};
 
@@ -128,6 +131,7 @@ pub(super) fn failure(fault: &Fault) -> GrantObservation {
         description: format!("Revolve could not check what was changed ({})", fault.message),
         advice: "check the target's log".to_owned(),
         beneficiaries: vec![ANYONE.to_owned()],
+        may_be_from_rotation: false,
     }];
     GrantObservation::Compared(AccessComparison { changes, ..AccessComparison::default() })
 }
@@ -167,10 +171,15 @@ fn list_changes(grant: &GrantContext, baseline: &AccessBaseline, report: AccessR
     };
     let mut seen = BTreeSet::new();
     let facts = report.facts.into_iter().filter(|fact| is_new(fact) && seen.insert(fact.description.clone()));
-    let mut changes = Vec::from_iter(facts.map(|it| AccessChange {
-        description: it.description,
-        advice: it.advice,
-        beneficiaries: it.beneficiaries,
+    let mut changes = Vec::from_iter(facts.map(|it| {
+        AccessChange {
+            description: it.description,
+            advice: it.advice,
+            beneficiaries: it.beneficiaries,
+            may_be_from_rotation: it
+                .key
+                .is_some_and(|key| key.starts_with(LOGIN_KEY_PREFIX) || key.starts_with(PASSWORD_KEY_PREFIX)),
+        }
     }));
     // The limit keeps the log entry small. Changes that give someone access come first, so that they are dropped last.
     changes.sort_by_key(|change| change.beneficiaries.is_empty());
@@ -212,6 +221,7 @@ async fn test_passwords(
                     ),
                     advice: format!("run `revolve credential check {name}`"),
                     beneficiaries: vec![ANYONE.to_owned()],
+                    may_be_from_rotation: false,
                 });
             } else {
                 comparison.tests.push(ValueTest {
@@ -234,6 +244,7 @@ async fn describe_use(
             description,
             advice: String::new(),
             beneficiaries: Vec::new(),
+            may_be_from_rotation: false,
         })
     };
     if closed_sessions > 0 {
@@ -300,7 +311,7 @@ async fn report_logins(provider: &dyn Provider) -> Result<Option<AccessReport>, 
         logins.into_iter().filter(|name| !name.starts_with(TEMPORARY_PREFIX)).map(|name| AccessFact {
             description: format!("`{name}` is a new login"),
             advice: "remove it unless it is wanted".to_owned(),
-            key: Some(name.clone()),
+            key: Some(format!("{LOGIN_KEY_PREFIX}{name}")),
             beneficiaries: vec![name],
         });
     let gaps =

@@ -7,6 +7,7 @@
 //! - A credential's idle user whose password may have been set is disabled, unless an application may need it.
 //! - Whatever gives access to a login that Revolve does not manage for the grant's team is a leftover. So are such an idle
 //!   user that stays enabled, and a user that cannot be removed. Each is a critical finding.
+//! - A login that a rotation has enabled or given a password during the grant is no leftover, whichever team it belongs to.
 
 use std::collections::BTreeSet;
 
@@ -80,6 +81,9 @@ pub struct AccessChange {
     pub advice: String,
     /// The logins that gain access by it.
     pub beneficiaries: Vec<String>,
+    /// Whether a rotation of those logins makes such a change.
+    #[serde(default)]
+    pub may_be_from_rotation: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -185,6 +189,16 @@ impl State {
         }
     }
 
+    /// Whether a rotation has installed a value for this login since the grant was requested, or may be doing so now.
+    fn was_rotated_during(&self, grant: &Grant, login: &str) -> bool {
+        let mut versions =
+            self.managing_credential(grant, login).into_iter().flat_map(|name| self.versions_of(name));
+        versions.any(|version| {
+            version.principal == login
+                && (version.state == VersionState::Prepared || version.verified >= Some(grant.requested))
+        })
+    }
+
     /// Whether the surveys have covered this user of a credential, and never saw a session of it.
     fn was_never_used(&self, grant: &Grant, login: &str) -> bool {
         let credential = self.managing_credential(grant, login).and_then(|name| self.credentials().get(name));
@@ -271,10 +285,14 @@ impl State {
         let (disabled, exposed) = self.close_idle_users(grant, &baseline, comparison);
         changes.extend(disabled);
         leftovers.extend(exposed);
-        for AccessChange { description, advice, beneficiaries } in &comparison.changes {
+        for AccessChange { description, advice, beneficiaries, may_be_from_rotation } in &comparison.changes {
+            let is_expected = |login: &String| {
+                self.is_managed_for_team(grant, login)
+                    || (*may_be_from_rotation && self.was_rotated_during(grant, login))
+            };
             if beneficiaries.is_empty() {
                 changes.push(Note::Text(description.clone()));
-            } else if beneficiaries.iter().all(|login| self.is_managed_for_team(grant, login)) {
+            } else if beneficiaries.iter().all(is_expected) {
                 changes.push(note!(ManagedAccessChanged, description));
             } else {
                 leftovers.push(note!(UnmanagedAccessChanged, description, advice));

@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 
 /// In [`AccessFact::beneficiaries`], marks a change that always needs a person's decision.
 pub const ANYONE: &str = "*";
+/// Starts the [`AccessFact::key`] of a fact that a rotation brings about when it enables or creates a login, and that the
+/// temporary user's role cannot.
+pub const LOGIN_KEY_PREFIX: &str = "login ";
 /// Starts the [`AccessFact::key`] of a login's password.
 pub const PASSWORD_KEY_PREFIX: &str = "password ";
 /// Ends such a key if it can also change while the password stays the same.

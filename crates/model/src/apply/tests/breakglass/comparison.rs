@@ -72,6 +72,7 @@ fn only_access_for_an_unmanaged_login_and_a_kept_user_are_leftovers() {
         description: description.to_owned(),
         advice: "undo it".to_owned(),
         beneficiaries: users.iter().map(|user| (*user).to_owned()).collect(),
+        may_be_from_rotation: false,
     };
     let changes =
         vec![change("table", &[]), change("own", &[&managed]), change("other", &[&managed, "clerk"])];
@@ -94,7 +95,12 @@ fn only_access_for_an_unmanaged_login_and_a_kept_user_are_leftovers() {
 
 fn access_for(login: &str) -> AccessComparison {
     let (description, advice) = ("new access".to_owned(), "undo it".to_owned());
-    let changes = vec![AccessChange { description, advice, beneficiaries: vec![login.to_owned()] }];
+    let changes = vec![AccessChange {
+        description,
+        advice,
+        beneficiaries: vec![login.to_owned()],
+        may_be_from_rotation: false,
+    }];
     AccessComparison { changes, ..Default::default() }
 }
 
@@ -118,6 +124,23 @@ fn access_for_a_managed_login_of_another_team_is_a_leftover() {
         machine.ok(SetTeams { resource: "target/db".into(), teams: teams.iter().map(team).collect() });
         observe(&mut machine, Step::Sever, GrantObservation::Compared(access_for("orders_a")));
         assert_eq!(findings(&machine, Kind::GrantLeftover).len(), expected, "{teams:?}");
+    }
+}
+
+#[test]
+fn what_another_teams_rotation_did_during_the_grant_is_no_leftover() {
+    let steps = [Step::Prepare, Step::Install, Step::Verify, Step::Publish];
+    for (done, may_be_from_rotation) in [(0, true), (2, true), (4, true), (4, false)] {
+        let mut machine = ending(Machine::alternating(), AccessBaseline::default());
+        let team = TeamAccess { break_glass_roles: vec!["reader".into()], ..TeamAccess::of_owner("billing") };
+        machine.ok(SetTeams { resource: "target/db".into(), teams: vec![team] });
+        let id = machine.trigger();
+        machine.perform(id, &steps[..done]);
+        let mut comparison = access_for("orders_b");
+        comparison.changes[0].may_be_from_rotation = may_be_from_rotation;
+        observe(&mut machine, Step::Sever, GrantObservation::Compared(comparison));
+        let is_reported = done == 0 || !may_be_from_rotation;
+        assert_eq!(findings(&machine, Kind::GrantLeftover).len(), usize::from(is_reported), "{done}");
     }
 }
 
