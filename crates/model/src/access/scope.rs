@@ -1,7 +1,8 @@
 //! Decides what a token that is limited to certain environments or owners may change.
 //!
 //! Each command lists what it touches, and one role of the token must cover all of that. Only declarations count: the
-//! owner of an identity, consumer or freeze, and the teams that an admin has given to a target or store.
+//! owner of an identity, consumer or freeze, and the teams that an admin has given to a target or store. A limit
+//! to an owner who has left allows nothing.
 
 use crate::{
     State,
@@ -10,6 +11,7 @@ use crate::{
         token::{Role, ScopedRole, Token},
     },
     feed::event::RevocationSubject,
+    hooks,
     level::Level,
     name::{
         ConsumerName, CredentialName, FreezeName, GrantId, IdentityName, RotationId, ScheduleName, TargetName,
@@ -53,6 +55,8 @@ pub enum TargetUse<'a> {
     Declare(Option<&'a Identity>),
     /// Managing a user without knowing its password.
     User(Option<&'a Identity>, &'a str),
+    /// The same for a user who can administer the target, which no pattern other than `*` covers.
+    Administrator(Option<&'a Identity>, &'a str),
     BreakGlass(&'a str),
     /// Something that can affect every user of the target.
     Everything,
@@ -98,14 +102,20 @@ impl State {
         }
         let held = token.roles();
         // A token's only role is kept even if `roles` lacks it, because the caller checks that permission separately.
-        let usable = Vec::from_iter(held.iter().filter(|it| held.len() == 1 || roles.contains(&it.role)));
+        let suitable = Vec::from_iter(held.iter().filter(|it| held.len() == 1 || roles.contains(&it.role)));
+        let usable = Vec::from_iter(suitable.iter().filter_map(|it| self.without_departed_owners(it)));
         let violations = usable.iter().map(|limits| {
             let check = ScopeCheck { state: self, limits };
             Vec::from_iter(scopes.iter().filter_map(|scope| check.describe_violation(scope)))
         });
         // The role that comes closest gives the most useful reason.
         let Some(closest) = violations.min_by_key(Vec::len) else {
-            return Some(format!("`{}` has no role that may do this", token.principal));
+            return Some(match suitable.first() {
+                Some(it) => {
+                    format!("`{}` acts only for {}, who has left", token.principal, it.owners.join(", "))
+                }
+                None => format!("`{}` has no role that may do this", token.principal),
+            });
         };
         let reason = closest.first()?;
         if token.scoped_roles.is_empty() {
@@ -115,6 +125,16 @@ impl State {
         let limits =
             usable.iter().map(|it| format!("{} only for {}", it.role.as_str(), it.describe_limits()));
         Some(format!("`{}` is {}, and this {reason}", token.principal, Vec::from_iter(limits).join(" and ")))
+    }
+
+    /// Returns `None` if all owners have left, because an empty list would mean no limit.
+    fn without_departed_owners(&self, limits: &ScopedRole) -> Option<ScopedRole> {
+        let mut remaining = limits.clone();
+        // The secrets of an owner who has left can still leak, so a scanner keeps reporting them.
+        if self.level() >= Level::SIXTH && limits.role != Role::Scanner {
+            remaining.owners.retain(|owner| hooks::owner_left_at(self, owner).is_none());
+        }
+        (limits.owners.is_empty() || !remaining.owners.is_empty()).then_some(remaining)
     }
 
     pub(crate) fn scopes_of_freeze(&self, name: &FreezeName) -> Vec<ChangeScope<'_>> {
@@ -243,7 +263,10 @@ impl ScopeCheck<'_> {
 
     fn target_violation(&self, name: &TargetName, usage: TargetUse<'_>) -> Option<String> {
         let target = self.state.targets().get(name)?;
-        let identity = if let TargetUse::Declare(identity) | TargetUse::User(identity, _) = usage {
+        let identity = if let TargetUse::Declare(identity)
+        | TargetUse::User(identity, _)
+        | TargetUse::Administrator(identity, _) = usage
+        {
             identity
         } else {
             None
@@ -259,6 +282,11 @@ impl ScopeCheck<'_> {
                 own.iter().any(|team| team.may_take_over(user, &teams, &target.break_glass_roles)),
                 format!("takes over `{user}` without its current password (`adoptPassword`)"),
                 "that name to the team's `users`",
+            ),
+            TargetUse::Administrator(_, user) => (
+                own.iter().any(|team| team.has_every_user() || team.users.iter().any(|it| it == user)),
+                format!("takes over the administrator `{user}`"),
+                "that exact name to the team's `users`",
             ),
             TargetUse::BreakGlass(role) => (
                 own.iter().any(|team| matches_any(&team.break_glass_roles, role)),

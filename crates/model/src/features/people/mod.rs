@@ -11,6 +11,7 @@ mod findings;
 mod leaver;
 mod ledger;
 pub mod person;
+pub(crate) mod removal;
 mod replay;
 
 owned_tables! {
@@ -24,5 +25,12 @@ owned_tables! {
 
 pub(super) const FINDINGS: &[FindingSource] = &[
     (Kind::OwnerGone, |search| Box::new(search.owners_gone().chain(search.legacy_owners_gone()))),
-    (Kind::SecretExposed, |search| Box::new(search.secrets_exposed().chain(search.lost_secrets_exposed()))),
+    (Kind::SecretExposed, |search| {
+        Box::new(
+            search
+                .secrets_exposed()
+                .chain(search.admin_secrets_exposed())
+                .chain(search.lost_secrets_exposed()),
+        )
+    }),
 ];
