@@ -122,6 +122,8 @@ pub(crate) struct StateFacts<'a> {
     never_connected: Vec<String>,
     /// Why the overlap would continue even if no consumer were awaited.
     overlap: Option<(WaitCode, &'static str)>,
+    /// See [`State::lost_instances_of`].
+    lost_instances: Vec<String>,
 }
 
 impl<'a> StateFacts<'a> {
@@ -144,6 +146,7 @@ impl<'a> StateFacts<'a> {
                 .then(|| late.iter().map(|consumer| consumer.name.to_string()).collect()),
             never_connected: absent.map(|consumer| consumer.name.to_string()).collect(),
             overlap: has_overlap.then(|| overlap_reason(state, rotation)),
+            lost_instances: if has_overlap { state.lost_instances_of(rotation) } else { Vec::new() },
         }
     }
 }
@@ -194,9 +197,18 @@ pub(crate) fn decide_waits(rotation: &v1::Rotation, facts: &StateFacts<'_>) -> V
     if let Some((code, text)) = overlap
         && waits.iter().all(|wait| wait.code != code.as_str())
     {
-        waits.push(new_wait(code, text));
+        waits.push(overlap_wait(code, text, &facts.lost_instances));
     }
     waits
+}
+
+fn overlap_wait(code: WaitCode, text: &str, lost_instances: &[String]) -> v1::RotationWait {
+    if lost_instances.is_empty() {
+        return new_wait(code, text);
+    }
+    let text =
+        format!("{text} (disconnected, and may still use the old login: {})", lost_instances.join(", "));
+    v1::RotationWait { instances: lost_instances.to_vec(), ..new_wait(code, &text) }
 }
 
 fn overlap_reason(state: &State, rotation: &Rotation) -> (WaitCode, &'static str) {
@@ -208,7 +220,7 @@ fn overlap_reason(state: &State, rotation: &Rotation) -> (WaitCode, &'static str
         (WaitCode::OverlapAfterRepair, "the readers of a repaired store")
     } else if rotation.is_reverted() {
         (WaitCode::OverlapAfterAbort, "the switch back to the previous version")
-    } else if state.required_consumers_of(rotation).next().is_none() {
+    } else if state.required_consumers_of(rotation).next().is_none() || state.is_timed_overlap(rotation) {
         (WaitCode::FullOverlap, "the end of the overlap")
     } else if state.awaits_first_use(rotation) && rotation.used_by.is_empty() {
         (WaitCode::FirstUse, FIRST_USE_TEXT)

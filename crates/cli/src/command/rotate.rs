@@ -247,9 +247,23 @@ fn is_in_overlap(rotation: &v1::Rotation) -> bool {
 fn describe_overlap(rotation: &v1::Rotation) -> String {
     let v1::Rotation { credential: name, from_version: old, to_version: new, .. } = rotation;
     let deadline = format_utc(Time(rotation.drain_until_ms));
-    format!(
+    let sentence = format!(
         "`{name}` now uses version {new}, and version {old} keeps working during the overlap, whose deadline is {deadline}."
+    );
+    let lost = lost_instances(rotation).join(", ");
+    if lost.is_empty() {
+        return sentence;
+    }
+    format!(
+        "{sentence} These instances are disconnected and may still use it: {lost}. If they are gone, run \
+         `revolve consumer forget NAME --reason REASON`."
     )
+}
+
+/// The disconnected instances for which the overlap runs its full length.
+fn lost_instances(rotation: &v1::Rotation) -> Vec<String> {
+    let waits = rotation.waits.iter().filter(|wait| wait.code == WaitCode::FullOverlap.as_str());
+    waits.flat_map(|wait| wait.instances.iter().cloned()).collect()
 }
 
 fn is_key_rotation(rotation: &v1::Rotation) -> bool {
@@ -282,6 +296,7 @@ async fn is_overlap_long(client: &Client, rotation: &v1::Rotation) -> Result<boo
             schedule.policy.as_ref().map(|policy| policy.overlap_min_ms)
         });
     Ok(!has_required_consumer
+        || !lost_instances(rotation).is_empty()
         || !rotation.used_by.is_empty()
         || overlap_min_ms.is_some_and(|min| min > WATCH_MS))
 }

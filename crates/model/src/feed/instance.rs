@@ -7,7 +7,8 @@
 //! - If the expiry timer fires late, the cluster was unavailable, so the instance is renewed instead.
 //!
 //! Running instances are tracked from feature level 4 on. For waived events, only receipts count.
-//! [The restart budget](super::budget) decides whether an instance may expire.
+//! [The restart budget](super::budget) decides whether an instance may expire. It is then remembered as
+//! [lost](super::lost_instance).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,6 +58,9 @@ pub struct RunningInstance {
     /// The events of open rotations that it has acknowledged without a check.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub unchecked_revisions: BTreeSet<u64>,
+    /// Whether it has taken the place of [a lost instance](super::lost_instance).
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub is_replacement: bool,
 }
 
 impl RunningInstance {
@@ -134,8 +138,13 @@ impl Apply for RemoveInstance {
         check_instance_name(&self.instance)?;
         state.require_consumer(&self.consumer)?;
         let key = (self.consumer.clone(), self.instance.clone());
+        let was_lost = state.forget_lost_instance(&key);
         if state.instances().get(&key).is_none_or(|row| row.status.has_exited()) {
-            return Ok(CommandEffect::Unchanged);
+            if !was_lost {
+                return Ok(CommandEffect::Unchanged);
+            }
+            hooks::announce(state, CoreEvent::ConsumerProgressed);
+            return Ok(CommandEffect::Changed);
         }
         if state.has_restart_budget() {
             state.update_instance(&key, InstanceFleet::leave);

@@ -7,6 +7,7 @@ pub mod delivery;
 pub mod event;
 pub mod failure;
 pub mod instance;
+pub mod lost_instance;
 pub mod ranges;
 pub mod receipt;
 mod record;

@@ -275,6 +275,7 @@ impl State {
                 self.apply_receipt(consumer, ack, instance, announced)?;
                 self.infer_state_from_receipt(&ack.consumer, instance, &ack.receipt);
                 self.record_unchecked_revisions(ack, instance, announced);
+                self.record_receipt_of_lost_instance(ack, instance, announced);
                 Ok(())
             }
         }

@@ -291,11 +291,15 @@ impl State {
 
     /// Removes an instance that was not seen in time, unless a rollout needs it.
     pub(super) fn expire_unless_needed(&mut self, key: &InstanceKey) {
-        let mut may_expire = false;
+        let (lost, mut may_expire) = (self.to_lost_instance(key), false);
         self.update_instance(key, |fleet, index| {
             fleet.dismiss_replaced();
             may_expire = fleet.expire(index);
         });
+        let is_given_up = may_expire || self.instances().get(key).is_none_or(|row| row.status.has_exited());
+        if is_given_up && let Some(lost) = lost {
+            self.record_lost_instance(key, lost);
+        }
         if may_expire {
             self.release_instances(&key.0, &[(key.1.clone(), true)]);
         } else if let Some(row) = self.instances().get(key) {

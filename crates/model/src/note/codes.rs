@@ -348,4 +348,7 @@ note_codes! {
 
     // Any number of notes. The sentence is their separator.
     Alternatives " or ",
+
+    // Follows the note with which an overlap ends.
+    InstancesLost "it is unknown whether these disconnected instances have switched: {instances}",
 }

@@ -21,6 +21,7 @@ use crate::{
         delivery::DeliveryReports,
         event::{Event, EventSubject},
         failure::InstanceFailure,
+        lost_instance::LostInstance,
         silence::SilencePolicy,
         turn::Turn,
     },
@@ -103,6 +104,9 @@ pub struct Consumer {
     /// have skipped those.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
     pub widened_at: u64,
+    /// The instances that have expired without reporting a shutdown, by name. Bounded.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub(crate) lost_instances: BTreeMap<String, LostInstance>,
 }
 
 impl Row for Consumer {
@@ -262,6 +266,7 @@ impl PutConsumer {
             further_failures: Vec::new(),
             delivery_reports: BTreeMap::new(),
             widened_at: 0,
+            lost_instances: BTreeMap::new(),
         }
     }
 

@@ -18,7 +18,7 @@ pub(crate) const SHORT_RUN: Span = Span::minutes(1);
 impl InstanceStatus {
     /// A replacement runs the same program, and starts after the other instance has gone. If that one was healthy, it
     /// may also start shortly before, as in a rolling deployment.
-    fn can_replace(&self, gone: &Self, do_enough_remain: bool) -> bool {
+    pub(in crate::feed) fn can_replace(&self, gone: &Self, do_enough_remain: bool) -> bool {
         let left_outside_rollout = gone.state == InstanceState::Left && !gone.saw_rollout;
         let may_have_served = matches!(gone.state, InstanceState::Serving | InstanceState::Unknown);
         let was_deployed_over = left_outside_rollout || (do_enough_remain && may_have_served);

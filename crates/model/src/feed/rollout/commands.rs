@@ -103,6 +103,7 @@ impl Apply for ConnectInstance {
         // The instance may fill the vacancy that a departed one has left.
         let running = state.running_instances(consumer).count();
         state.update_consumer_progress(consumer, |it| it.departed = it.departed.min(it.vacancies(running)));
+        state.replace_lost_instances(consumer);
         hooks::announce(state, CoreEvent::InstancesChanged);
         Ok(CommandEffect::Changed)
     }
@@ -263,7 +264,10 @@ impl Apply for ForgetInstances {
             row.is_some_and(|row| row.is_running() && !row.status.is_gone(state.now()))
         };
         let failed = consumer.failures().map(|(instance, _)| instance.as_str()).filter(|it| !it.is_empty());
-        let known = BTreeSet::from_iter(state.instances_of(name).map(|(instance, _)| instance).chain(failed));
+        let lost = consumer.lost_instances.keys().map(String::as_str);
+        let known = BTreeSet::from_iter(
+            state.instances_of(name).map(|(instance, _)| instance).chain(failed).chain(lost),
+        );
         let gone =
             Vec::from_iter(known.into_iter().filter(|it| !is_connected(it)).map(|it| (it.to_owned(), true)));
         if gone.is_empty() {
@@ -273,7 +277,12 @@ impl Apply for ForgetInstances {
             return refuse(Code::InvalidRequest, message);
         }
         let connected = state.running_instances(name).filter(|it| is_connected(it)).count();
-        state.update_consumer_progress(name, |consumer| consumer.departed = consumer.vacancies(connected));
+        state.update_consumer_progress(name, |consumer| {
+            consumer.departed = consumer.vacancies(connected);
+            for (instance, _) in &gone {
+                consumer.lost_instances.remove(instance);
+            }
+        });
         state.release_instances(name, &gone);
         Ok(CommandEffect::Changed)
     }

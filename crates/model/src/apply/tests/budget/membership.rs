@@ -148,3 +148,84 @@ fn overlapping_runs_of_a_job_that_ended_before_the_rollout_do_not_halt_it() {
     rollout.publish(&["a", "b"]);
     assert!(rollout.may_restart("a"));
 }
+
+const AGENT: u32 = WEB | caps::SIDECAR_BIT;
+
+impl Rollout {
+    /// The agent `a` has vanished long before a rotation, in which the `others` have switched.
+    fn with_lost_agent(declared: u32, others: &[&str]) -> Self {
+        let mut rollout = Self::serving(Machine::alternating(), declared, &[]);
+        rollout.join("a", AGENT, 1);
+        others.iter().for_each(|it| rollout.join(it, AGENT, 1));
+        rollout.confirm(&["a"], false);
+        rollout.outlast_ttl(others);
+        rollout.switch_to(2, others);
+        rollout
+    }
+
+    fn switch_to(&mut self, version: u32, instances: &[&str]) {
+        self.publish(&[]);
+        for instance in instances {
+            self.report(instance, Serving, version, false);
+            self.enforce(instance);
+        }
+    }
+}
+
+#[test]
+fn an_instance_that_vanished_long_ago_keeps_the_old_login_until_it_is_accounted_for() {
+    let remedies: [fn(&mut Rollout); 4] = [
+        |it| {
+            it.join("a", AGENT, 2);
+            assert!(!it.is_acknowledged(), "it has yet to acknowledge");
+            it.enforce("a");
+        },
+        |it| it.join("d", AGENT, 2),
+        |it| it.leave("a"),
+        |it| drop(it.machine.ok(forget())),
+    ];
+    for (declared, others) in [(0, &["b"][..]), (0, &["b", "c"][..]), (2, &["b", "c"][..])] {
+        for (index, remedy) in remedies.into_iter().enumerate() {
+            let mut rollout = Rollout::with_lost_agent(declared, others);
+            assert!(!rollout.is_acknowledged() && rollout.halted().is_empty(), "{declared} {others:?}");
+            rollout.join("a", WORKER, 2);
+            rollout.enforce("a");
+            rollout.leave("a");
+            assert!(!rollout.is_acknowledged(), "a job on its host does not speak for it");
+            remedy(&mut rollout);
+            assert!(rollout.is_acknowledged(), "{declared} {others:?} {index}");
+        }
+    }
+}
+
+#[test]
+fn an_instance_that_never_returns_delays_one_rotation_until_its_deadline_and_is_named() {
+    let mut rollout = Rollout::with_lost_agent(0, &["b"]);
+    assert_eq!(rollout.machine.run(rollout.id), []);
+    rollout.machine.wait(Span::hours(1));
+    rollout.machine.run(rollout.id);
+    let rotation = rollout.machine.rotation(rollout.id);
+    assert_eq!(rotation.stage, RotationStage::Settled);
+    assert!(rotation.history.iter().any(|entry| entry.note.describe().contains("edge/a")));
+    rollout.confirm(&["b"], true);
+    rollout.switch_to(3, &["b"]);
+    assert!(rollout.is_acknowledged());
+}
+
+#[test]
+fn each_new_instance_of_a_deployment_replaces_one_that_was_killed() {
+    for starts_first in [false, true] {
+        for (new, is_complete) in [(&["c"][..], false), (&["c", "d"][..], true)] {
+            let mut rollout = Rollout::serving(Machine::alternating(), 0, &["a", "b"]);
+            rollout.outlast_ttl(&["a", "b"]);
+            if !starts_first {
+                rollout.confirm(&["a", "b"], false);
+            }
+            new.iter().for_each(|it| rollout.join(it, WEB, 1));
+            rollout.confirm(&["a", "b"], false);
+            rollout.outlast_ttl(new);
+            rollout.switch_to(2, new);
+            assert_eq!(rollout.is_acknowledged(), is_complete, "{starts_first} {new:?}");
+        }
+    }
+}
