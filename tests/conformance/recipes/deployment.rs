@@ -28,8 +28,13 @@ async fn the_old_value_works_until_the_pipeline_has_deployed() {
     assert!(stage.log_in(&old).await.is_some());
 
     let _acknowledging = Consumer::follow(&pipeline);
-    stage.wait_until_settled(&id).await;
+    let settled = stage.wait_until_settled(&id).await;
     assert!(stage.log_in(&old).await.is_none());
+    for step in ["publish", "retire"] {
+        let mut notes = settled.history.iter().filter(|entry| entry.stage == step);
+        let is_disclosed = notes.any(|entry| entry.note.contains("store `site` cannot be read back"));
+        assert!(is_disclosed, "{step}: {}", describe_rotation(&settled));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -52,7 +52,7 @@ note_codes! {
     PlaceholderIntended "the target does not delete the last key, so a placeholder is issued first",
     PlaceholderIssued "issued the placeholder `{id}` and discarded its secret",
     OtherRights "warning: the new value has other rights than expected: {difference}",
-    StoresConfirmed "the stores hold the current version",
+    StoresConfirmed "the stores that can be read back hold the current version",
     LeftOut "left for an attempt of its own",
     Overwritten "the target refuses the new value, which something else may have replaced, so it is installed again",
     StoreRepaired "repaired {repairs}",

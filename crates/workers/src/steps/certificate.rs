@@ -13,6 +13,7 @@ use super::{
     StepTools, done, join_notes,
     places::{outcome_with_places, to_observation},
     proof::{self, RefusalJudge},
+    readers::describe_unconfirmed_stores,
     rotation::retire_request,
     survivor::keep_old_value,
 };
@@ -68,6 +69,7 @@ pub(super) async fn retire(
             to_observation(version.number, ISSUER_PLACE.to_owned(), result).observation.note.describe(),
         );
     }
+    notes.extend(describe_unconfirmed_stores(rotation));
     Ok(outcome_with_places(join_notes(notes), served))
 }
 

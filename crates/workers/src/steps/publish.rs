@@ -14,6 +14,7 @@ use provider_sdk::{
 use super::{
     StepTools, done, places, proxy,
     rotation::{bundle, candidate, with_store_context, without_effect},
+    stores::describe_write_only_stores,
 };
 use crate::{
     crash::crash_point,
@@ -114,6 +115,7 @@ fn describe_written_stores(rotation: &RotationContext) -> String {
                 &format!("; the code behind `{}` gets it only with its next deployment", store.name);
         }
     }
+    store_note.extend(describe_write_only_stores(written).iter().map(|note| format!("; {note}")));
     store_note
 }
 

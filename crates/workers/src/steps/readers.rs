@@ -11,7 +11,7 @@ use provider_sdk::{Fault, Provider};
 
 use super::{
     StepTools, key_ring, proxy, rights,
-    stores::{RepairMode, StoreStatus, confirm_store},
+    stores::{RepairMode, StoreStatus, confirm_store, describe_write_only_stores},
     survivor,
     watch::find_old_use,
 };
@@ -74,8 +74,13 @@ async fn run_checks(
     Ok(user.map(|by| StepOutcome::InUse { by, retry_after: PAUSE_WHILE_USED, new_use: None }))
 }
 
+/// Names the stores that [`confirm_stores`] has passed without seeing their content.
+pub(super) fn describe_unconfirmed_stores(rotation: &RotationContext) -> Vec<String> {
+    rotation.proof.stores.as_ref().map(|it| describe_write_only_stores(&it.stores)).unwrap_or_default()
+}
+
 /// Returns an outcome if a change of a store or its repair has to be recorded.
-/// Otherwise fails unless every store holds the current version.
+/// Otherwise fails unless every store that can be read holds the current version.
 pub(super) async fn confirm_stores(
     rotation: &RotationContext,
     tools: &dyn StepTools,

@@ -356,6 +356,7 @@ async fn retire(
             false => provider.retire(&request).await?,
         });
     }
+    notes.extend(readers::describe_unconfirmed_stores(rotation));
     Ok(join_notes(notes))
 }
 

@@ -277,6 +277,20 @@ pub(super) async fn confirm_store(
     Ok(status)
 }
 
+/// Returns a note for each store whose content Revolve has not seen, so that a step does not imply that it has.
+pub(super) fn describe_write_only_stores(placements: &[StorePlacement]) -> Vec<String> {
+    let write_only = placements
+        .iter()
+        .filter(|it| find_store_kind(&it.store.kind).is_ok_and(|kind| !kind.can_read_back()));
+    let notes = write_only.map(|StorePlacement { store, path, .. }| {
+        format!(
+            "store `{}` cannot be read back, so it is unknown whether someone else has written to `{path}`",
+            store.name
+        )
+    });
+    notes.collect()
+}
+
 /// Compares a secret that is the credential's own with the published version, and replaces it if that is safe.
 async fn repair_drift(
     published: &Publication,
