@@ -40,7 +40,7 @@ pub enum CallError {
     /// A secret could not be sealed or opened.
     #[error("{0}")]
     Keys(String),
-    /// A restored cluster does not serve the secret, because applications may already have a newer value.
+    /// The secret is not served for now, because it is unknown which value works. That is mostly so after a restore.
     #[error("{0}")]
     Withheld(String),
     /// The audit log or the ledger cannot be read.
@@ -120,7 +120,7 @@ impl CallError {
             Self::ReaderTooSlow => "watch again after the last revision that was received",
             Self::HistoryGone { .. } => "read the snapshot, and resume after its revision",
             Self::Keys(_) => "see the log of the node; `revolve server init` explains the root key",
-            Self::Withheld(_) => "see `revolve help restore`",
+            Self::Withheld(_) => "try again later; after a restore, see `revolve help restore`",
             Self::History(_) => "see `revolve help history`",
             Self::Internal(_) => "this is a bug; report it with the log of the node",
         }

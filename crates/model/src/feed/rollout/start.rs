@@ -5,6 +5,7 @@
 //! - The same applies after an instance has failed on the new version, unless a replica already serves with it.
 //! - The failed instance, or a replacement for it, tries the new version again, so that the halt can end. It does so only
 //!   if a replica keeps the service up meanwhile, or if it has no replicas.
+//! - While those tests are being repeated, a starting instance has to wait, because they may end the old version.
 //!
 //! An instance that starts with the old version then asks for a turn like any other.
 
@@ -45,6 +46,14 @@ impl State {
             || self.is_current_refused(credential)
             || self.must_avoid_new_version((consumer, instance), credential, rotation.published_revision?);
         must_wait.then_some(old)
+    }
+
+    /// Whether neither version is safe to start with. The new one has failed its last test, and the attempt that is running
+    /// ends the old one if the test now passes. That attempt knows only the instances that were there when it began.
+    #[must_use]
+    pub fn must_delay_start(&self, credential: &Credential) -> bool {
+        self.fallback_version_of(&credential.name).is_some()
+            && self.open_rotation_of(&credential.name).is_some_and(|it| it.progress.attempt.is_some())
     }
 
     fn must_avoid_new_version(

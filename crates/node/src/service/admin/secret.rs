@@ -42,6 +42,11 @@ pub(crate) async fn get_secret(
     }
     let current = readable_version(&state, &call.caller, credential)?;
     let starting = call.caller.consumer.as_ref().zip(call.starting_instance.as_deref());
+    if starting.is_some() && state.must_delay_start(credential) {
+        return Err(CallError::Withheld(format!(
+            "the new version of `{name}` is being tested again, and the old one ends if the test passes"
+        )));
+    }
     let old = starting.and_then(|instance| state.old_version_to_start_with(instance, credential));
     read_secret_version(call, &state, credential, old.unwrap_or(current)).await
 }

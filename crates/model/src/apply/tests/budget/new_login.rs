@@ -233,6 +233,26 @@ fn a_kept_version_is_not_restored_during_an_attempt_or_once_it_is_revoked() {
 }
 
 #[test]
+fn no_instance_starts_with_a_kept_version_while_an_attempt_may_end_it() {
+    let must_wait = |it: &Rollout| it.machine.state.must_delay_start(&it.machine.credential());
+    let refused = kept(KeepReason::NewValueRefused);
+    for (outcome, version) in [(refused.clone(), 1), (StepOutcome::Done { note: String::new() }, 2)] {
+        let mut rollout = Rollout::retiring(&[]);
+        let job = Job::Rotation(rollout.id);
+        let fence = rollout.machine.begin(job, Step::Retire);
+        assert!(!must_wait(&rollout), "the new version has not failed");
+        rollout.machine.finish(job, fence, refused.clone());
+        assert!(!must_wait(&rollout));
+        rollout.machine.wait_for_retry(rollout.id);
+        let fence = rollout.machine.begin(job, Step::Retire);
+        assert!(must_wait(&rollout));
+        rollout.machine.finish(job, fence, outcome);
+        assert!(!must_wait(&rollout));
+        assert_eq!(rollout.start_version("c", WEB), version);
+    }
+}
+
+#[test]
 fn an_instance_that_started_with_a_kept_version_switches_before_that_ends() {
     let mut rollout = Rollout::retiring(&[&kept(KeepReason::NewValueRefused)]);
     assert_eq!(rollout.start_version("a", WEB), 1);
