@@ -64,6 +64,25 @@ def test_a_snapshot_does_not_bring_back_a_revoked_version() -> None:
         assert not table.is_revoked("orders-db", 3)
 
 
+def test_only_a_new_value_makes_a_revoked_number_valid_again() -> None:
+    restored = Snapshot(revision=9, versions=(Version(credential="orders-db", version=1, state="active"),))
+    updates: list[Event | Snapshot] = [
+        event("credential-revoked", 1, "key-compromise"),
+        Snapshot(revision=2, versions=()),
+        restored,
+        event("credential-restored", 1),
+        event("credential-revoked", 1, "hold"),
+        event("hold-lifted", 1, "hold"),
+    ]
+    table = RevocationTable()
+    for update in updates:
+        table.observe(update)
+        assert table.is_revoked("orders-db", 1), update
+    table.observe(event("credential-rotated", 1))
+    table.observe(restored)
+    assert not table.is_revoked("orders-db", 1)
+
+
 def test_unknown_event_kinds_and_states_are_treated_as_revoked() -> None:
     table = RevocationTable()
     table.observe(event("credential-quarantined", 2))

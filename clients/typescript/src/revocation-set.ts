@@ -47,6 +47,8 @@ export interface Health {
 export class RevocationTable {
   #hasSnapshot = false;
   #versions = new Map<string, Map<number, Standing>>();
+  /** Holds `credential@version`. Snapshots omit revoked versions, and a restored cluster may list them again. */
+  readonly #permanentlyRevoked = new Set<string>();
   readonly #endedGrants = new Set<string>();
 
   standing(credential: string, version: number): Standing {
@@ -70,24 +72,42 @@ export class RevocationTable {
       this.#hasSnapshot = true;
       this.#versions = new Map();
       for (const { credential, version, state, wasRevoked } of listed) {
+        if (wasRevoked) {
+          const advice = "so a restore has lost its revocation: revoke it again";
+          console.warn(`revolve-client: the cluster lists ${credential}@${version} as valid, ${advice}`);
+        }
         // Fail closed on an unknown state from a newer cluster.
         const isKnown = ["active", "tainted", "held"].includes(state);
         this.#versionsOf(credential).set(version, isKnown && !wasRevoked ? state : "revoked");
+        this.#remember(credential, version);
       }
     } else if (update.kind === "grant-ended") {
       this.#endedGrants.add(update.grant ?? "");
     } else if (update.credential !== null && update.version !== null) {
-      this.#apply(update, this.#versionsOf(update.credential), update.version);
+      // Only a new value makes a revoked number valid again. A restore from a backup file may reuse the number.
+      const isNewValue = update.kind === "credential-rotated" || update.kind === "credential-staged";
+      if (isNewValue || !this.#permanentlyRevoked.has(`${update.credential}@${update.version}`)) {
+        this.#apply(update, this.#versionsOf(update.credential), update.version);
+        this.#remember(update.credential, update.version);
+      }
+    }
+  }
+
+  #remember(credential: string, version: number): void {
+    if (this.standing(credential, version) === "revoked") {
+      this.#permanentlyRevoked.add(`${credential}@${version}`);
+    } else {
+      this.#permanentlyRevoked.delete(`${credential}@${version}`);
     }
   }
 
   #wasRevoked({ credential, version }: { credential: string; version: number }): boolean {
-    const known = this.#versions.get(credential) ?? new Map<number, Standing>();
-    if (known.has(version)) {
-      return known.get(version) === "revoked";
+    if (this.#permanentlyRevoked.has(`${credential}@${version}`)) {
+      return true;
     }
+    const known = this.#versions.get(credential) ?? new Map<number, Standing>();
     // A snapshot shows a revocation by omitting the version although it lists a newer one.
-    return this.#hasSnapshot && [...known.keys()].some((number) => number > version);
+    return this.#hasSnapshot && !known.has(version) && [...known.keys()].some((number) => number > version);
   }
 
   #apply(event: Event, versions: Map<number, Standing>, version: number): void {

@@ -47,6 +47,32 @@ test("a snapshot does not bring back a revoked version", async () => {
   assert.deepEqual([set.isRevoked("orders-db", 1), set.isRevoked("orders-db", 3)], [true, false]);
 });
 
+test("only a new value makes a revoked number valid again", async () => {
+  const revoked = { kind: "credential-revoked", version: 1, reasonCode: "key-compromise" } as const;
+  for (const kind of ["credential-restored", "hold-lifted", "credential-rotated"] as const) {
+    const set = await setAfter([revoked, { kind, version: 1 }]);
+    assert.equal(set.isRevoked("orders-db", 1), kind !== "credential-rotated", kind);
+  }
+});
+
+test("a revocation outlasts a snapshot that omits its credential", async () => {
+  const versions = [{ credential: "orders-db", version: 1, state: "active" }];
+  const headers = { "content-type": "application/problem+json" };
+  const gone = () => Response.json({ code: "history_gone" }, { status: 410, headers });
+  const script = new Script(
+    Response.json({ revision: 1, versions: [{ ...versions[0], state: "revoked" }] }),
+    gone(),
+    Response.json({ revision: 2, versions: [] }),
+    gone(),
+    Response.json({ revision: 9, versions }),
+    Response.json({ events: [], upTo: 9, at: "2026-01-01T00:00:00.000Z" }),
+  );
+  const set = new Client({ addr: "https://node-1", token: "canary", fetch: script.fetch }).revocationSet();
+  await set.ready();
+  set.close();
+  assert.deepEqual([set.health().revision, set.isRevoked("orders-db", 1)], [9, true]);
+});
+
 test("an unlisted version and one with an unknown event kind count as revoked", async () => {
   const set = await setAfter([{ kind: "credential-quarantined" as Event["kind"], version: 1 }]);
   assert.deepEqual([set.isRevoked("orders-db", 7), set.isRevoked("orders-db", 1)], [true, true]);

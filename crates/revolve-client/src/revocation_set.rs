@@ -35,6 +35,8 @@ pub struct RevocationSet {
     /// After a snapshot, a version that the feed never mentioned counts as revoked.
     has_snapshot: bool,
     versions: BTreeMap<String, BTreeMap<u32, Standing>>,
+    /// The versions that are known to be revoked. Snapshots omit them, and a restored cluster may list them again.
+    permanently_revoked: BTreeSet<(String, u32)>,
     ended_grants: BTreeSet<String>,
 }
 
@@ -105,9 +107,16 @@ impl RevocationSet {
             // a revocation by omitting the version although it lists a newer one.
             let mut known =
                 before.get(&listed.credential).into_iter().flat_map(|it| it.range(listed.version..));
-            let was_revoked = known.next().is_some_and(|(version, standing)| {
-                if *version == listed.version { *standing == Standing::Revoked } else { had_snapshot }
-            });
+            let was_omitted =
+                had_snapshot && known.next().is_some_and(|(version, _)| *version > listed.version);
+            let was_revoked = was_omitted || self.is_permanently_revoked(&listed.credential, listed.version);
+            if was_revoked {
+                tracing::warn!(
+                    credential = %listed.credential,
+                    version = listed.version,
+                    "the cluster lists a revoked version as valid, so a restore has lost its revocation: revoke it again"
+                );
+            }
             let standing = match listed.state.as_str() {
                 _ if was_revoked => Standing::Revoked,
                 "active" => Standing::Active,
@@ -116,7 +125,7 @@ impl RevocationSet {
                 // A state from a later protocol version counts as revoked, to be safe.
                 _ => Standing::Revoked,
             };
-            self.versions.entry(listed.credential.clone()).or_default().insert(listed.version, standing);
+            self.store(&listed.credential, listed.version, standing);
         }
     }
 
@@ -128,10 +137,14 @@ impl RevocationSet {
                 for standing in versions.values_mut().filter(|standing| **standing == Standing::Active) {
                     *standing = Standing::Tainted;
                 }
-                versions.insert(event.version, Standing::Active);
+                self.set(event, Standing::Active);
             }
-            EventKind::CredentialRestored | EventKind::HoldLifted => self.set(event, Standing::Active),
-            EventKind::CredentialRevoked if event.reason_code == HOLD => self.set(event, Standing::Held),
+            EventKind::CredentialRestored | EventKind::HoldLifted => {
+                self.set_unless_revoked(event, Standing::Active);
+            }
+            EventKind::CredentialRevoked if event.reason_code == HOLD => {
+                self.set_unless_revoked(event, Standing::Held);
+            }
             EventKind::CredentialRevoked => self.set(event, Standing::Revoked),
             EventKind::GrantEnded => {
                 self.ended_grants.insert(event.grant.clone());
@@ -144,7 +157,28 @@ impl RevocationSet {
     }
 
     fn set(&mut self, event: &Event, standing: Standing) {
-        self.versions.entry(event.credential.clone()).or_default().insert(event.version, standing);
+        self.store(&event.credential, event.version, standing);
+    }
+
+    /// Only a new value makes a revoked number valid again. A restore from a backup file may reuse the number.
+    fn set_unless_revoked(&mut self, event: &Event, standing: Standing) {
+        if !self.is_permanently_revoked(&event.credential, event.version) {
+            self.set(event, standing);
+        }
+    }
+
+    fn is_permanently_revoked(&self, credential: &str, version: u32) -> bool {
+        self.permanently_revoked.contains(&(credential.to_owned(), version))
+    }
+
+    fn store(&mut self, credential: &str, version: u32, standing: Standing) {
+        self.versions.entry(credential.to_owned()).or_default().insert(version, standing);
+        let key = (credential.to_owned(), version);
+        if standing == Standing::Revoked {
+            self.permanently_revoked.insert(key);
+        } else {
+            self.permanently_revoked.remove(&key);
+        }
     }
 }
 
@@ -231,6 +265,26 @@ mod tests {
             set.observe(&snapshot(10, 3));
             assert!(!set.is_revoked("orders-db", 3));
         }
+    }
+
+    #[test]
+    fn only_a_new_value_makes_a_revoked_number_valid_again() {
+        let listed = VersionStanding { credential: "orders-db".into(), version: 1, state: "active".into() };
+        let mut set = RevocationSet::new();
+        for update in [
+            event(1, EventKind::CredentialRevoked, 1, "key-compromise"),
+            Update::Snapshot(Snapshot { revision: 2, versions: Vec::new() }),
+            Update::Snapshot(Snapshot { revision: 3, versions: vec![listed.clone()] }),
+            event(4, EventKind::CredentialRestored, 1, ""),
+            event(5, EventKind::CredentialRevoked, 1, "hold"),
+            event(6, EventKind::HoldLifted, 1, "hold"),
+        ] {
+            set.observe(&update);
+            assert!(set.is_revoked("orders-db", 1), "after {update:?}");
+        }
+        set.observe(&event(7, EventKind::CredentialRotated, 1, ""));
+        set.observe(&Update::Snapshot(Snapshot { revision: 8, versions: vec![listed] }));
+        assert!(!set.is_revoked("orders-db", 1));
     }
 
     #[test]

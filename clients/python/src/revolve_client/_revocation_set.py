@@ -29,6 +29,8 @@ WhenStale: TypeAlias = Literal["deny", "allow", "raise"]
 REFUSED_BACKOFF = (1.0, 60.0)
 """Minimum and maximum retry delay after a non-transient error, such as an expired token, in seconds."""
 
+LOST_REVOCATION = "the cluster lists %s@%d as valid, so a restore has lost its revocation: revoke it again"
+
 
 class RevocationTable:
     """The state of each credential version, according to the feed."""
@@ -36,6 +38,8 @@ class RevocationTable:
     def __init__(self) -> None:
         self._has_snapshot = False
         self._versions: dict[str, dict[int, Standing]] = {}
+        # Snapshots omit revoked versions, and a restored cluster may list them again.
+        self._permanently_revoked: set[tuple[str, int]] = set()
         self._ended_grants: frozenset[str] = frozenset()
 
     def standing(self, credential: str, version: int) -> Standing:
@@ -57,21 +61,36 @@ class RevocationTable:
             versions: dict[str, dict[int, Standing]] = {}
             for row in update.versions:
                 # Revocations are permanent, but a restored cluster may have lost one.
-                state = "revoked" if self._was_revoked(row.credential, row.version) else row.state
-                versions.setdefault(row.credential, {})[row.version] = _parse_standing(state)
+                was_revoked = self._was_revoked(row.credential, row.version)
+                if was_revoked:
+                    logger.warning(LOST_REVOCATION, row.credential, row.version)
+                standing = _parse_standing("revoked" if was_revoked else row.state)
+                versions.setdefault(row.credential, {})[row.version] = standing
+                self._remember(row.credential, row.version, standing)
             self._versions, self._has_snapshot = versions, True
         elif update.kind == "grant-ended":
             self._ended_grants |= {update.grant or ""}
         elif update.credential is not None and update.version is not None:
-            versions_before = self._versions.get(update.credential, {})
-            self._versions[update.credential] = _apply_event(versions_before, update, update.version)
+            # Only a new value makes a revoked number valid again. A restore from a backup file may reuse the number.
+            is_new_value = update.kind in {"credential-rotated", "credential-staged"}
+            if not is_new_value and (update.credential, update.version) in self._permanently_revoked:
+                return
+            versions_after = _apply_event(self._versions.get(update.credential, {}), update, update.version)
+            self._versions[update.credential] = versions_after
+            self._remember(update.credential, update.version, versions_after[update.version])
+
+    def _remember(self, credential: str, version: int, standing: Standing) -> None:
+        if standing == "revoked":
+            self._permanently_revoked.add((credential, version))
+        else:
+            self._permanently_revoked.discard((credential, version))
 
     def _was_revoked(self, credential: str, version: int) -> bool:
+        if (credential, version) in self._permanently_revoked:
+            return True
         known = self._versions.get(credential, {})
-        if version in known:
-            return known[version] == "revoked"
         # A snapshot shows a revocation by omitting the version although it lists a newer one.
-        return self._has_snapshot and any(number > version for number in known)
+        return self._has_snapshot and version not in known and any(number > version for number in known)
 
 
 @dataclass(frozen=True)

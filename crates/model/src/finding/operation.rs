@@ -106,6 +106,13 @@ impl<'a> FindingSearch<'a> {
                  Stop it when you have finished your checks.",
                 "revolve help restore",
             )
+        } else if self.state.may_lack_revocations() {
+            (
+                "The cluster was restored from a backup, and nobody has confirmed the restore. Before you \
+                 confirm it, make sure that the original cluster is stopped, and repeat the revocations and \
+                 holds from after the backup. Otherwise, consumers are told that those versions are valid.",
+                "revolve cluster snapshot confirm --reason REASON",
+            )
         } else {
             (
                 "The cluster was restored from a backup, and nobody has confirmed the restore. Make sure \

@@ -318,6 +318,14 @@ impl State {
         self.restoration().get(&0).is_some_and(|restore| restore.confirmed.is_none())
     }
 
+    /// Whether the state may show a revoked or held version as valid. An operator repeats the revocations that a restore has
+    /// lost before they confirm it.
+    #[must_use]
+    pub fn may_lack_revocations(&self) -> bool {
+        self.is_observing()
+            && self.restoration().get(&0).is_some_and(|it| it.is_from_archive || it.accepted_loss.is_some())
+    }
+
     fn add_surviving_secrets(&mut self, secrets: &BTreeMap<(CredentialName, u32, Time), Ciphertext>) {
         for ((name, number, created), sealed) in secrets {
             let key = (name.clone(), *number);

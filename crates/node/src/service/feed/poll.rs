@@ -105,6 +105,7 @@ pub(super) async fn get_checkpoint(
 /// Returns a snapshot and the subscription's digest, for a reader that has lost its position.
 pub async fn get_snapshot(call: &ApiCall, view: &FeedView) -> Result<(v1::Snapshot, String), CallError> {
     let state = call.current_state().await?;
+    snapshot::check_revocations_complete(&state)?;
     let subscription = view.visible_events(&state)?.subscription();
     let snapshot = snapshot::build_snapshot(&state, &subscription);
     if let Some(consumer) = view.delivery_consumer() {

@@ -9,6 +9,17 @@ use model::{
     },
 };
 
+use crate::error::CallError;
+
+/// Refuses to say which versions are valid to a reader that may know no better, while a restore may have lost revocations.
+pub(super) fn check_revocations_complete(state: &State) -> Result<(), CallError> {
+    if state.may_lack_revocations() {
+        let reason = "the cluster may have lost revocations in a restore, which is not confirmed yet";
+        return Err(CallError::Withheld(reason.to_owned()));
+    }
+    Ok(())
+}
+
 /// Lists the subscribed versions that are valid or may become valid again. All other versions are invalid.
 pub fn build_snapshot(state: &State, subscription: &Subscription) -> v1::Snapshot {
     let credentials = state.credentials();

@@ -69,6 +69,7 @@ pub async fn build_status_list(call: &ApiCall, name: &str, uri: String) -> Resul
         let message = format!("there is no credential `{name}` with a version");
         return Err(CallError::refused(Code::UnknownCredential, message));
     }
+    super::snapshot::check_revocations_complete(&state)?;
     let at = call.now();
     let packed = pack_statuses(
         state.versions_of(&name).map(|version| (version.number, version_status(&state, version))),

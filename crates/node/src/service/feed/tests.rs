@@ -321,6 +321,35 @@ async fn a_reader_that_was_away_while_its_subscription_grew_gets_a_snapshot() {
 }
 
 #[tokio::test]
+async fn a_new_reader_waits_until_a_restore_that_may_have_lost_revocations_is_confirmed() {
+    for (is_from_archive, accepted_loss) in [(false, None), (true, None), (false, Some("fire".to_owned()))] {
+        let node = node().upgraded();
+        hold_and_lift(&node, "first");
+        let is_lossy = is_from_archive || accepted_loss.is_some();
+        let (backup, ledger) = Default::default();
+        let restore = model::command::RecordRestore {
+            backup_at: Time(1),
+            backup,
+            ledger,
+            accepted_loss,
+            is_from_archive,
+            is_rehearsal: false,
+        };
+        let confirm = model::command::ConfirmRestore { reason: "checked".into() };
+        for (command, must_wait) in [(Command::from(restore), is_lossy), (confirm.into(), false)] {
+            node.cluster.apply("test", command).unwrap();
+            let expected = must_wait.then_some(Code::Unavailable);
+            let mut new = watch(&node, "gate", watch_after(0)).await;
+            assert_eq!(next(&mut new).await.err().map(|status| status.code()), expected);
+            let snapshot = node.feed().get_snapshot(node.request("gate", PollOptions::default())).await;
+            assert_eq!(snapshot.err().map(|status| status.code()), expected);
+            let mut running = watch(&node, "gate", watch_after(1)).await;
+            next(&mut running).await.unwrap();
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_cursor_from_another_cluster_is_refused() {
     let node = node();
     let mut stream = watch(&node, "gate", watch_after(7)).await;

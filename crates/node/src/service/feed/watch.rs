@@ -9,6 +9,7 @@ use v1::watch_response::Message;
 
 use super::{
     cursor::{FeedBatch, FeedCursor},
+    snapshot::check_revocations_complete,
     view::FeedView,
 };
 use crate::{
@@ -62,6 +63,10 @@ impl FeedWatcher<'_> {
         // beyond that state belongs to another cluster.
         let mut linearized = context.shared_read.read().await.map_err(CallError::from)?;
         check_cursor(self.cursor.revision(), &linearized.state)?;
+        // A reader with a position is served, because an agent reports the revocations of keys that the restore has lost.
+        if self.cursor.revision() == 0 {
+            check_revocations_complete(&linearized.state)?;
+        }
         // The first heartbeat tells the reader that it has caught up.
         let mut heartbeat_due = Instant::now();
         loop {
