@@ -57,6 +57,13 @@ impl Span {
         Self::hours(days.saturating_mul(24))
     }
 
+    /// How far the cluster's time advances during this span of real time, if it starts `lead` ahead of the clock. It runs
+    /// at half speed until the clock has caught up.
+    #[must_use]
+    pub fn in_cluster_time(self, lead: Self) -> Self {
+        Self(self.0 - lead.0.min(self.0 / 2))
+    }
+
     /// Such as `3 hours`. It rounds down to a unit that fits at least twice, because `1 day` is too vague for 47 hours.
     #[must_use]
     pub fn to_words(self) -> String {
@@ -110,6 +117,15 @@ impl fmt::Display for Span {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn real_time_counts_half_until_the_clock_has_caught_up() {
+        let leads = [0, 10, 30, 600].map(Span::minutes);
+        assert_eq!(
+            leads.map(|lead| Span::hours(1).in_cluster_time(lead)),
+            [60, 50, 30, 30].map(Span::minutes)
+        );
+    }
 
     #[test]
     fn times_and_spans_display_in_human_readable_form() {

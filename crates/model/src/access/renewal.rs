@@ -146,10 +146,19 @@ impl Token {
     }
 }
 
+impl State {
+    /// Whether the time has run at half speed since the token was issued or last renewed. Always false below level 6.
+    #[must_use]
+    pub fn has_aged_slowly(&self, token: &Token) -> bool {
+        let renewed = token.renewed.unwrap_or(token.issued);
+        self.counters.clock_lead.is_some_and(|(at, lead)| renewed < at.plus(lead))
+    }
+}
+
 impl RefreshToken {
     /// Returns the token after this command, or `None` if nothing is due or the token cannot be refreshed.
     #[must_use]
-    pub fn refreshed(&self, token: &Token, now: Time) -> Option<Token> {
+    pub fn refreshed(&self, state: &State, token: &Token, now: Time) -> Option<Token> {
         if !token.is_refreshable() || !token.is_live(now) {
             return None;
         }
@@ -164,7 +173,9 @@ impl RefreshToken {
         };
         let renewed = Token { expires: Some(now.plus(ttl)), renewed: Some(now), ..token.clone() };
         let (lifetime, secret_expiry) = (token.secret_lifetime(), secrets[own].expires);
-        let is_token_due = expires.since(now).0 <= ttl.0 / 2;
+        // At half speed, half of the lifetime has really passed after a quarter. The leader ends the token in real time.
+        let due_within_ms = if state.has_aged_slowly(token) { ttl.0 - ttl.0 / 4 } else { ttl.0 / 2 };
+        let is_token_due = expires.since(now).0 <= due_within_ms;
         let token_expiry = if is_token_due { now.plus(ttl) } else { expires };
         // A secret is due after half of its lifetime, or if the token would outlive it.
         let is_secret_due = secret_expiry.since(now).0 <= lifetime.0 / 2 || secret_expiry < token_expiry;
@@ -244,7 +255,9 @@ impl Apply for RefreshToken {
         let Some(token) = state.tokens().get(&self.name) else {
             return refuse(Code::UnknownToken, format!("there is no token `{}`", self.name));
         };
-        let Some(refreshed) = self.refreshed(token, state.now()) else { return Ok(CommandEffect::Unchanged) };
+        let Some(refreshed) = self.refreshed(state, token, state.now()) else {
+            return Ok(CommandEffect::Unchanged);
+        };
         state.access.tokens.put(self.name.clone(), refreshed);
         Ok(CommandEffect::Changed)
     }

@@ -173,7 +173,7 @@ impl Authenticator {
         ttl: Duration,
     ) -> Result<BearerToken, CallError> {
         let roots = self.keys.root_keys(&self.consensus.local());
-        let expires = self.consensus.now().plus(Span(ttl.as_secs().saturating_mul(1_000)));
+        let expires = self.consensus.expiry_after(Span(ttl.as_secs().saturating_mul(1_000)));
         let root = roots.first().ok_or(KeyError::NoDataKey)?;
         Ok(ScopedToken { scope, expires }.sign(caller.token.clone(), &caller.hash, root))
     }

@@ -10,7 +10,13 @@ use std::sync::Arc;
 use cluster::{Cluster, NodeOperationError, ProposeError, RaftProgress, ReadError};
 use futures::future::BoxFuture;
 use history::History;
-use model::{Actor, State, command::Command, name::NodeId, outcome::CommandOutcome, time::Time};
+use model::{
+    Actor, State,
+    command::Command,
+    name::NodeId,
+    outcome::CommandOutcome,
+    time::{Span, Time},
+};
 use tokio::sync::watch;
 pub use view::{ClusterMemberView, ClusterView};
 
@@ -37,6 +43,11 @@ pub trait Consensus: Send + Sync + 'static {
     /// The time against which expiries are checked: the later of the state's time and this node's clock. This way
     /// neither a slow clock nor an idle cluster delays an expiry.
     fn now(&self) -> Time;
+
+    /// The value of [`Self::now`] after `ttl` of real time, for access that the leader cannot end by revoking it.
+    fn expiry_after(&self, ttl: Span) -> Time {
+        self.now().plus(ttl.in_cluster_time(self.view().state_lead.unwrap_or_default()))
+    }
 
     /// Whether calls fail with [`ConsensusError::AwaitingArchive`].
     fn awaits_archive(&self) -> bool {

@@ -1,9 +1,9 @@
 //! Handles a state whose time is ahead of the clock, as after the cluster has run with a fast one.
 //!
 //! That time advances only with commands, and at half speed, so the leader proposes one every second. Leases,
-//! grants and tokens with a fixed lifetime must not last twice as long. Each node therefore measures what
-//! remains of them on its monotonic clock, and the leader ends those whose time has run out. A changed expiry
-//! cancels the timer.
+//! grants and tokens must not last twice as long. Each node therefore measures what remains of them on its
+//! monotonic clock, and the leader ends those whose time has run out. A changed expiry cancels the timer.
+//! OAuth access tokens and reusable invitations get an earlier expiry instead.
 
 use std::{
     collections::BTreeMap,
@@ -13,9 +13,9 @@ use std::{
 
 use model::{
     State,
-    command::{Command, EndGrant, EndLeases, RecordClockLead, RevokeToken, Tick},
+    command::{Command, EndGrant, EndLeases, RecordClockLead, RevokeJoinToken, RevokeToken, Tick},
     level::Level,
-    name::{GrantId, TokenName},
+    name::{GrantId, JoinTokenName, TokenName},
     process::attempt::Job,
     time::{Span, Time},
 };
@@ -56,6 +56,7 @@ async fn advance_time(context: &ServiceContext, lead: Span) {
 enum TemporaryAccess {
     Grant(GrantId),
     Token(TokenName),
+    JoinToken(JoinTokenName),
 }
 
 impl TemporaryAccess {
@@ -67,13 +68,17 @@ impl TemporaryAccess {
             }
             Self::Token(name) => {
                 let token = state.tokens().get(name).filter(|token| token.is_live(state.now()))?;
-                // Renewals become due by the state's time, so a timer could lock out a holder
-                // that may renew. Revoking a reusable invitation would also revoke its workers.
-                let is_exempt = token.is_refreshable()
-                    || token.terms.has_sliding_expiry()
-                    || token.terms.max_workers().is_some();
-                if is_exempt { None } else { token.expires }
+                // Below level 6, renewals become due by the state's time, so a timer could lock out a holder.
+                let may_renew_late = (token.is_refreshable() || token.terms.has_sliding_expiry())
+                    && !state.has_aged_slowly(token);
+                // Revoking a reusable invitation would also revoke its workers.
+                if may_renew_late || token.terms.max_workers().is_some() { None } else { token.expires }
             }
+            Self::JoinToken(name) => state
+                .join_tokens()
+                .get(name)
+                .filter(|token| token.is_live(state.now()))
+                .map(|token| token.expires),
         }
     }
 
@@ -86,6 +91,7 @@ impl TemporaryAccess {
             }
             Self::Grant(id) => EndGrant { id: *id, reason }.into(),
             Self::Token(name) => RevokeToken { name: name.clone(), reason }.into(),
+            Self::JoinToken(name) => RevokeJoinToken { name: name.clone(), reason }.into(),
         }
     }
 }
@@ -110,7 +116,9 @@ impl ExpiryTimers {
             Job::Rotation(_) => None,
         });
         let tokens = state.tokens().values().map(|token| TemporaryAccess::Token(token.name.clone()));
-        for access in grants.chain(tokens) {
+        let join_tokens =
+            state.join_tokens().values().map(|token| TemporaryAccess::JoinToken(token.name.clone()));
+        for access in grants.chain(tokens).chain(join_tokens) {
             let Some(expires) = access.expiry(state) else { continue };
             let deadline = now.checked_add(Duration::from_millis(expires.since(state.now()).0));
             self.0.entry(access).or_insert(ExpiryTimer { expires, deadline });
@@ -141,7 +149,7 @@ mod tests {
     use document::FromRequest as _;
     use model::{
         access::token::Role,
-        command::{ApproveGrant, IssueLease, PutLeaseTemplate, PutTarget, RequestGrant},
+        command::{ApproveGrant, CreateJoinToken, IssueLease, PutLeaseTemplate, PutTarget, RequestGrant},
         outcome::CommandEffect,
         resource::target::SecretPolicy,
     };
@@ -151,7 +159,7 @@ mod tests {
 
     const TTL_MS: u64 = 600_000;
 
-    /// Starts a node with a lease, a grant, the fixed token `ci` and the renewable token `backups`.
+    /// Starts a node with a lease, a grant, a join token, the fixed token `ci` and the renewable token `backups`.
     fn node_with_temporary_access() -> TestNode {
         let node = TestNode::start_upgraded();
         declare_credentials(&node.cluster, &node.context.keys, []);
@@ -199,6 +207,8 @@ mod tests {
             panic!("no grant was requested")
         };
         apply("bob", ApproveGrant { id }.into());
+        let (name, reason) = ("node-2".parse().unwrap(), "growth".to_owned());
+        apply("test", CreateJoinToken { name, hash: [1; 32], ttl: Span(TTL_MS), reason }.into());
         let expires = Some(node.context.consensus.now().plus(Span(TTL_MS)));
         node.issue_token("ci", Role::Operator, None, expires);
         node.issue_token("backups", Role::Backup, None, expires);
@@ -209,6 +219,9 @@ mod tests {
     async fn temporary_access_ends_on_the_monotonic_clock_only_if_the_time_has_been_ahead() {
         for is_ahead in [false, true] {
             let (node, start) = (node_with_temporary_access(), Instant::now());
+            if is_ahead {
+                advance_time(&node.context, Span::hours(1)).await;
+            }
             let mut timers = ExpiryTimers::default();
             timers.update(&node.context.consensus.local(), is_ahead, start);
             for (seconds, has_ended) in [(599, false), (601, is_ahead)] {
@@ -222,7 +235,13 @@ mod tests {
                 assert_eq!(ended, [has_ended; 2], "after {seconds} s");
                 let revoked = state.tokens().values().filter(|token| token.revoked.is_some());
                 let revoked: Vec<&str> = revoked.map(|token| token.name.as_str()).collect();
-                assert_eq!(revoked, if has_ended { vec!["ci"] } else { Vec::new() }, "after {seconds} s");
+                assert_eq!(
+                    revoked,
+                    if has_ended { vec!["backups", "ci"] } else { Vec::new() },
+                    "after {seconds} s"
+                );
+                let is_revoked = state.join_tokens().values().all(|token| token.revoked.is_some());
+                assert_eq!(is_revoked, has_ended, "the join token after {seconds} s");
             }
         }
     }

@@ -121,7 +121,9 @@ async fn invite_worker(
         0 => (TokenTerms::Invitation { network }, INVITATION_TTL),
         max_workers => (TokenTerms::ReusableInvitation { network, max_workers }, REUSABLE_INVITATION_TTL),
     };
-    let expires = call.now().plus(if request.ttl_ms == 0 { default_ttl } else { Span(request.ttl_ms) });
+    let ttl = if request.ttl_ms == 0 { default_ttl } else { Span(request.ttl_ms) };
+    let is_reusable = terms.max_workers().is_some();
+    let expires = if is_reusable { call.context.consensus.expiry_after(ttl) } else { call.now().plus(ttl) };
     call.propose(IssueToken {
         role: Role::Worker,
         expires: Some(expires),

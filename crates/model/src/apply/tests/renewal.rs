@@ -12,7 +12,7 @@ use crate::{
     State,
     access::token::{Role, TokenTerms},
     caps,
-    command::{IssueToken, RefreshToken, RenewToken, RevokeToken},
+    command::{IssueToken, RecordClockLead, RefreshToken, RenewToken, RevokeToken},
     outcome::CommandEffect,
     time::{Span, Time},
 };
@@ -50,6 +50,21 @@ fn run_for(machine: &mut Machine, days: u64, mut secret: u8, can_store: bool) ->
         secret += u8::from(is_valid(&machine.state, secret + 1, machine.now));
     }
     secret
+}
+
+#[test]
+fn a_token_is_renewed_after_half_of_its_real_lifetime_while_the_time_runs_at_half_speed() {
+    for (is_ahead, hours, is_renewed) in
+        [(false, 3, false), (false, 5, true), (true, 1, false), (true, 3, true)]
+    {
+        let mut machine = with_token(Role::Consumer, Some(Span::hours(8)));
+        if is_ahead {
+            machine.ok_by("system", RecordClockLead { lead: Span::days(1) });
+        }
+        machine.wait(Span::hours(hours));
+        let effect = machine.ok(refresh(FIRST, None));
+        assert_eq!(effect == CommandEffect::Changed, is_renewed, "ahead: {is_ahead}, after {hours} h");
+    }
 }
 
 #[test]

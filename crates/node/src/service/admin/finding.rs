@@ -83,8 +83,7 @@ pub fn matching_findings(call: &ApiCall, state: &State, filter: &FindingFilter) 
 fn time_is_ahead(at: Time, lead: Span) -> Finding {
     let text = format!(
         "The cluster's time is {lead} ahead of the clock, and runs at half speed until {}. Until then, \
-         schedules, overlaps and the expiry of renewable tokens take twice as long, and new leases and \
-         grants are refused.",
+         schedules and overlaps take twice as long, and new leases and grants are refused.",
         at.plus(lead)
     );
     let (since, next_step) = (Time(at.0.saturating_sub(lead.0)), "revolve help RevolveClockOff".to_owned());

@@ -135,7 +135,7 @@ fn due_renewal(call: &ApiCall, state: &State, successor: Option<&BearerToken>) -
     let name = token.name.clone();
     if state.level() >= Level::FOURTH && token.is_refreshable() {
         let refresh = RefreshToken { name, hash, successor: successor.map(BearerToken::hash) };
-        refresh.refreshed(token, call.now()).map(|_| refresh.into())
+        refresh.refreshed(state, token, call.now()).map(|_| refresh.into())
     } else {
         token.renewed_expiry(call.now()).map(|_| RenewToken { name }.into())
     }

@@ -70,7 +70,9 @@ pub async fn build_status_list(call: &ApiCall, name: &str, uri: String) -> Resul
         return Err(CallError::refused(Code::UnknownCredential, message));
     }
     super::snapshot::check_revocations_complete(&state)?;
-    let at = call.now();
+    // A reader checks the list's expiry against its own clock.
+    let lead = call.context.consensus.view().state_lead.unwrap_or_default();
+    let at = Time(call.now().0.saturating_sub(lead.0));
     let packed = pack_statuses(
         state.versions_of(&name).map(|version| (version.number, version_status(&state, version))),
     );
