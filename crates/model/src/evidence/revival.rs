@@ -10,7 +10,7 @@ use crate::{
     Actor, State,
     apply::{Apply, check},
     caps,
-    finding::Kind,
+    finding::{Kind, RecordedFinding},
     hooks,
     level::Level,
     name::CredentialName,
@@ -20,7 +20,7 @@ use crate::{
         attempt::{PlaceObservation, PlaceStatus},
         rotation::{Rotation, RotationCause, RotationOrder},
     },
-    resource::credential::{Credential, Version, VersionState},
+    resource::credential::{Credential, Strategy, Version, VersionState},
     time::Time,
 };
 
@@ -88,6 +88,11 @@ impl Version {
         self.listed_as().unwrap_or(&self.principal)
     }
 
+    /// Whether the version was in use, and Revolve has ended it and erased its value.
+    pub(crate) fn is_ended_and_erased(&self) -> bool {
+        self.is_destroyed() && self.revoked_revision.is_some()
+    }
+
     /// Whether the version was found enabled again, and has yet to be ended a second time.
     #[must_use]
     pub fn is_revived(&self) -> bool {
@@ -140,6 +145,36 @@ impl State {
         {
             self.close_finding(Kind::EndOutstanding, &revival_object(&login));
         }
+    }
+
+    /// Responds to a new refusal of the current version, which may be the only sign that the target was restored. A rotation
+    /// overwrites or disables a user's only password, and a listed key is found. Any other former value needs a person.
+    pub(crate) fn report_unwatched_values(&mut self, name: &CredentialName) {
+        if self.level() < Level::SIXTH
+            || self.is_observing()
+            || self.is_key_ring(name)
+            || self.is_certificate(name)
+        {
+            return;
+        }
+        // An open rotation may explain the refusal.
+        let Some(credential) = self.credentials().get(name).filter(|it| it.rotation.is_none()).cloned()
+        else {
+            return;
+        };
+        let Strategy::Overlapping { username } = &credential.strategy else { return };
+        let is_unwatched =
+            |it: &Version| it.is_ended_and_erased() && it.principal == *username && it.listed_as().is_none();
+        if self.versions_of(name).any(is_unwatched) {
+            let (target, identity) = (&credential.target, Some(&credential.identity));
+            let text = note!(FormerValuesMayWork, target, name, username);
+            self.record_finding_at(target, identity, Kind::EndOutstanding, &former_values_object(name), text);
+        }
+    }
+
+    /// The open finding of [`Self::report_unwatched_values`].
+    pub(crate) fn unwatched_values_finding(&self, name: &CredentialName) -> Option<&RecordedFinding> {
+        self.recorded_finding(Kind::EndOutstanding, &former_values_object(name))
     }
 
     /// Whether the finding that the version's login was enabled again is still open.
@@ -215,11 +250,9 @@ impl State {
             &revival_object(login),
             text,
         );
-        let versions = self.versions_of(name).filter(|version| {
-            version.listed_name() == principal
-                && version.state == VersionState::Destroyed
-                && version.revoked_revision.is_some()
-        });
+        let versions = self
+            .versions_of(name)
+            .filter(|version| version.listed_name() == principal && version.is_ended_and_erased());
         let numbers: Vec<u32> = versions.map(|version| version.number).collect();
         let enabled = PlaceObservation {
             place: String::new(),
@@ -248,4 +281,8 @@ impl State {
 
 fn revival_object(login: &EndedLogin) -> String {
     format!("credential/{}/{}/enabled", login.credential, login.principal)
+}
+
+fn former_values_object(name: &CredentialName) -> String {
+    format!("credential/{name}/former-values")
 }

@@ -16,7 +16,7 @@ use crate::{
         grant::Grant,
         rotation::{Rotation, RotationOrder, RotationStage, TargetChange},
     },
-    resource::{consumer::Consumer, identity::Identity, notification::ResourceSelector},
+    resource::{consumer::Consumer, credential::Version, identity::Identity, notification::ResourceSelector},
     time::{Span, Time},
 };
 
@@ -296,8 +296,13 @@ impl<'a> FindingSearch<'a> {
                 Some(id) => ("finish or abort the open rotation", format!("revolve rotation get {id}")),
                 None => ("rotate the credential to get a new one", format!("revolve rotate {name}")),
             };
+            let revival = if self.state.versions_of(name).any(Version::is_ended_and_erased) {
+                " If the target was restored, values that Revolve has ended may work again."
+            } else {
+                ""
+            };
             let text = format!(
-                "The current login of `{name}` no longer works{doubt}. Find out what changed it at \
+                "The current login of `{name}` no longer works{doubt}.{revival} Find out what changed it at \
                  the target, and {fix}.{}",
                 quote("The test login found", &sanitize_line(&check.note))
             );

@@ -171,6 +171,9 @@ note_codes! {
     LoginRevived "`{principal}` was enabled again at `{target}` after Revolve had ended it, so a former value of \
         `{name}` may have worked. Revolve ends it again. Find out what enabled it, such as a restore or a \
         database operator",
+    FormerValuesMayWork "`{target}` has refused the current value of `{name}`. If it was restored, values that Revolve has \
+        ended may work again. Revolve cannot see that, and a rotation may not end them. Remove the old passwords or \
+        keys of `{account}` at the target.",
     TemporaryUserRevived "User `{user}` of {id} was enabled again at `{target}` after its end, for example by a \
         restore. Revolve disables and removes it. Check that it is gone with its sessions, and find out whether \
         it was used. If it remains, the leader's log says why.",

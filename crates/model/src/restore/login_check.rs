@@ -182,6 +182,13 @@ impl Apply for RecordLoginChecks {
             let is_awaited = was_awaited && is_inconclusive;
             let is_repair_due =
                 state.level() >= Level::SIXTH && actor.principal != "system" && !stores.is_empty();
+            let is_new_refusal = is_current
+                && !was_awaited
+                && matches!(found, Liveness::Refused | Liveness::Absent)
+                && state.credentials().get(&key.0).is_some_and(|row| !state.is_current_refused(row));
+            if is_new_refusal {
+                state.report_unwatched_values(&key.0);
+            }
             let row =
                 LoginCheck { credential, version, at: now, found, note, stores, is_awaited, is_repair_due };
             state.restore.login_checks.put(key, row);

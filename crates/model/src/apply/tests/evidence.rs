@@ -353,6 +353,36 @@ fn an_ended_value_does_not_count_as_refused_while_its_target_refuses_the_current
     }
 }
 
+#[test]
+fn a_refused_current_value_warns_of_ended_ones_until_something_has_ended_them_again() {
+    for (strategy, needs_person) in [(alternating(), false), (overlapping(), true)] {
+        let mut machine = at_newest_level(Machine::with_credential(strategy));
+        let rotate = |machine: &mut Machine| {
+            let id = machine.trigger();
+            machine.run(id);
+            machine.wait(Span::hours(1));
+            machine.run(id);
+            machine.wait(Span::minutes(1));
+        };
+        let leaked = incident::report(LeakSubject::Version(name("orders-db"), 1), None).found;
+        let status = |machine: &Machine| machine.state.matched_secret(&leaked, None).status;
+        rotate(&mut machine);
+        assert_eq!(status(&machine), SecretStatus::Refused);
+
+        machine.ok_by("system", check_of_second_version(Liveness::Refused));
+        let texts = finding_texts(&machine, Kind::LoginRefused);
+        assert!(texts[0].contains("may work again"), "{texts:?}");
+        rotate(&mut machine);
+        assert_eq!(finding_objects(&machine, Kind::EndOutstanding).len(), usize::from(needs_person));
+        if needs_person {
+            assert_eq!(status(&machine), SecretStatus::Unknown);
+            let id = machine.state.findings().values().find(|it| it.kind == Kind::EndOutstanding).unwrap().id;
+            machine.ok(crate::command::CloseFinding { id, reason: "the old key is deleted".into() });
+        }
+        assert_eq!(status(&machine), SecretStatus::Refused);
+    }
+}
+
 /// A credential with a store, whose first user has just been reported as enabled again.
 fn revived_with_store(was_revoked: bool, current: Liveness) -> Machine {
     let mut machine = at_newest_level(Machine::alternating());

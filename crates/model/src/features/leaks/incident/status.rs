@@ -158,6 +158,12 @@ impl State {
             });
         }
         let LeakSubject::Version(name, _) = &found.subject else { return None };
+        if let Some(finding) = self.unwatched_values_finding(name).filter(|it| Some(it.since) > refused_at) {
+            return Some(RefusalDoubt {
+                reason: "it was refused, but a restore of the target may have brought it back".to_owned(),
+                next_step: format!("remove it at the target, and close finding {}", finding.id),
+            });
+        }
         let is_current_refused_since =
             self.refused_logins().any(|check| check.credential == *name && Some(check.at) > refused_at);
         is_current_refused_since.then(|| RefusalDoubt {
