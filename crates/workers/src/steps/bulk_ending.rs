@@ -8,7 +8,7 @@ use std::{
 };
 
 use model::process::attempt::{FailureClass, Step, StepOutcome, UnfinishedStep};
-use provider_sdk::{ClosedSessions, Fault, Login, Provider};
+use provider_sdk::{ClosedSessions, Fault, Login, Provider, TargetPlace};
 
 use super::{
     StepTools, describe_closed_sessions, done, failure_outcome, join_notes, open_sessions, places, proof,
@@ -52,7 +52,9 @@ pub async fn end_together(
 }
 
 async fn end_each(tasks: &[StepTask], tools: &dyn StepTools) -> Result<Vec<StepOutcome>, Fault> {
-    let logins: Vec<Vec<&Login>> = tasks.iter().map(|task| whole_users(task, tools)).collect();
+    let known_places = places_for_last_tests(tasks, tools).await?;
+    let logins: Vec<Vec<&Login>> =
+        tasks.iter().map(|task| whole_users(task, tools, known_places.as_deref())).collect();
     if logins.iter().all(Vec::is_empty) {
         return Ok(vec![LEFT_OUT; tasks.len()]);
     }
@@ -73,6 +75,23 @@ async fn end_each(tasks: &[StepTask], tools: &dyn StepTools) -> Result<Vec<StepO
     };
     crash_point!("{}.after", first.step.as_str());
     Ok(outcomes)
+}
+
+/// Lists the target's places if that can spare a task its last test. `None` if they are unknown.
+async fn places_for_last_tests(
+    tasks: &[StepTask],
+    tools: &dyn StepTools,
+) -> Result<Option<Vec<TargetPlace>>, Fault> {
+    let needs_last_test = |task: &&StepTask| match &task.subject {
+        StepSubject::Rotation(rotation) if task.step == Step::Retire => rotation
+            .retiring
+            .iter()
+            .any(|version| proof::needs_last_test(task, rotation, tools, version.number)),
+        StepSubject::Rotation(_) | StepSubject::Grant(_) => false,
+    };
+    let Some(task) = tasks.iter().find(needs_last_test) else { return Ok(None) };
+    let provider = tools.provider(&task.target, task.access.as_ref())?;
+    Ok(deadline::at_most(proof::LAST_TEST_TIMEOUT, provider.places()).await.and_then(Result::ok))
 }
 
 async fn sever_each(
@@ -107,7 +126,11 @@ fn results_of<T: Clone>(logins: &[&Login], results: &BTreeMap<String, T>) -> Opt
 }
 
 /// Returns the task's logins, if its step only has to disable their users or close their sessions.
-fn whole_users<'a>(task: &'a StepTask, tools: &dyn StepTools) -> Vec<&'a Login> {
+fn whole_users<'a>(
+    task: &'a StepTask,
+    tools: &dyn StepTools,
+    known_places: Option<&[TargetPlace]>,
+) -> Vec<&'a Login> {
     match &task.subject {
         StepSubject::Grant(grant) if grant.comparison.is_none() => grant.login.iter().collect(),
         StepSubject::Grant(_) => Vec::new(),
@@ -116,7 +139,11 @@ fn whole_users<'a>(task: &'a StepTask, tools: &dyn StepTools) -> Vec<&'a Login> 
             let has_other_users = !rotation.inherited.is_empty() || !rotation.proof.revived.is_empty();
             let needs_own_attempt = rotation.retiring.iter().any(|version| {
                 let is_repeated = rotation.pending_places(version.number).is_some();
-                let needs_last_test = || proof::needs_last_test(task, rotation, tools, version.number);
+                let needs_last_test = || {
+                    proof::needs_last_test(task, rotation, tools, version.number)
+                        && !known_places
+                            .is_some_and(|all| proof::was_accepted_at_each(rotation, version.number, all))
+                };
                 let may_be_foreign = rotation.proof.unclaimed_user.as_ref() == Some(&version.login.principal);
                 is_repeated || may_be_foreign || (task.step == Step::Retire && needs_last_test())
             });

@@ -15,7 +15,7 @@ use model::{
     process::attempt::{FailureClass, PlaceObservation, PlaceStatus, StepOutcome, VersionObservation},
     time::{Span, Time},
 };
-use provider_sdk::{Fault, KeyRules, Login, Probe, Provider, ValueOrigin};
+use provider_sdk::{Fault, KeyRules, Login, PlaceKind, Probe, Provider, TargetPlace, ValueOrigin};
 
 use super::{
     StepTools, done, join_notes, open_sessions, own_keys, places::to_observation, proxy,
@@ -25,7 +25,7 @@ use crate::deadline;
 use crate::task::{OpenedVersion, RotationContext, StepTask};
 
 /// How long the test of a revoked value may delay its retirement.
-const LAST_TEST_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const LAST_TEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a place that still accepts a revoked value, such as a lagging replica, may delay its replacement. From then on
 /// it is retried like one that is down.
 const MAX_LAG_WAIT: Span = Span::seconds(3);
@@ -56,12 +56,21 @@ pub(super) fn needs_last_test(
         return false;
     }
     let (was_accepted, gets_successor) = (!known.accepted.is_empty(), rotation.proof.expects_replacement);
-    // Only databases end many logins at once. Their refusals are unambiguous and their replacements are quick, so either
-    // an earlier acceptance or a successor is enough there. Other targets need both.
-    let has_control =
-        if rules.ends_many_at_once { was_accepted || gets_successor } else { was_accepted && gets_successor };
+    // An earlier acceptance alone is not enough, because a place may have been down or unknown then. Only databases end many
+    // logins at once. Their replacements are quick, so a successor is enough there. Other targets need both.
+    let has_control = gets_successor && (rules.ends_many_at_once || was_accepted);
     let may_lack_control = rotation.survivor.is_none() && (rules.has_independent_places || !has_control);
     may_lack_control || may_start_working_late(rotation, version, rules)
+}
+
+/// Whether each server that could be tested now has accepted the version before, so that a last test would add nothing.
+pub(super) fn was_accepted_at_each(rotation: &RotationContext, version: u32, places: &[TargetPlace]) -> bool {
+    let known = rotation.proof.evidence_of(version);
+    let servers: Vec<_> = places.iter().filter(|place| place.kind == PlaceKind::Server).collect();
+    let mut available = servers.iter().filter(|server| server.unavailable_reason.is_none());
+    !known.accepted.is_empty()
+        && available
+            .all(|server| accepted_before(&known.accepted, &server.name, servers.len() == 1).is_some())
 }
 
 /// Runs the tests of [`needs_last_test`].

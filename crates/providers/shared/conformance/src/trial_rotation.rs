@@ -263,17 +263,13 @@ impl<'a> TrialRotation<'a> {
         if lost.is_empty() { Ok(()) } else { Err(CheckError::RightsLost { lost: lost.join("; ") }) }
     }
 
-    /// Waits until the newest version works at every place that can be probed. That is the control of its later refusal
-    /// at the places that its verification could not reach.
-    pub(super) async fn wait_until_accepted(&mut self) -> Result<(), CheckError> {
-        let newest = self.versions.last().ok_or(CheckError::NoVersion("current"))?.clone();
+    /// Waits until the newest version works at every place that can be probed.
+    pub(super) async fn wait_until_accepted(&self) -> Result<(), CheckError> {
+        let newest = &self.versions.last().ok_or(CheckError::NoVersion("current"))?.login;
         let provider = self.suite.provider(self.suite.access.as_ref())?;
         let mut result = Ok(());
         for attempt in 1..=MAX_ATTEMPTS {
-            let probes = provider.probe_everywhere(&newest.login).await;
-            let accepted = probes.iter().filter(|(_, probe)| probe.is_accepted());
-            let controls = &mut self.evidence.entry(newest.number).or_default().accepted;
-            controls.extend(accepted.map(|(place, _)| (place.clone(), now())));
+            let probes = provider.probe_everywhere(newest).await;
             let is_failure =
                 |(_, probe): &(String, Probe)| matches!(probe, Probe::Refused(_) | Probe::Unknown(_));
             let Some((place, probe)) = probes.into_iter().find(is_failure) else { return Ok(()) };
