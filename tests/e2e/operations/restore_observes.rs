@@ -72,6 +72,7 @@ async fn a_restored_cluster_reports_working_logins_before_changing_anything() {
     let report: Value = serde_json::from_slice(&stage.cluster.cli(["doctor", "-o", "json"]).stdout).unwrap();
     let logins = report["findings"].as_array().unwrap().iter().filter(|it| it["check"] == "logins");
     assert_eq!(logins.count(), 3, "{report}");
+    assert_revocations_name_the_restore(&stage);
     assert_eq!(verifiers(&stage).await, before, "something was changed at the target");
     let revoked = Login { version: 1, username: "app_b".into(), password: "of-over".into() };
     assert!(revoked.works(&stage.postgres).await, "the revoked login still works before the confirmation");
@@ -88,6 +89,14 @@ async fn a_restored_cluster_reports_working_logins_before_changing_anything() {
         if refused.iter().any(|login| login.starts_with("replaced: ")) { Ok(()) } else { Err(refused) }
     })
     .await;
+}
+
+/// The first revocation is refused, and the second waits until its timeout.
+fn assert_revocations_name_the_restore(stage: &Stage) {
+    for command in ["revoke away@9 --yes", "revoke away --yes --timeout 1s"] {
+        let printed = combined_output(&stage.cluster.cli(command.split(' ')));
+        assert!(printed.contains("its restore is not confirmed"), "`{command}` printed: {printed}");
+    }
 }
 
 /// Adopts four existing credentials: one stays valid, one will be replaced, one will be revoked, and one is unreachable.

@@ -3,6 +3,7 @@
 pub mod dependents;
 pub mod holds;
 pub mod remaining_access;
+pub mod restore;
 pub mod schedules;
 
 use std::collections::BTreeSet;
@@ -179,6 +180,9 @@ async fn create_revocation(app: &App, args: CreateRevocationArgs) -> CommandResu
         })
         .await;
     }
+    if !is_hold {
+        restore::note_unconfirmed_restore(app, &client).await;
+    }
     let mut exit = ExitKind::Done;
     for CreateRevocationResponse { id, revisions } in responses {
         if is_hold {
@@ -329,9 +333,12 @@ async fn wait_for_condition(
     polling.await
 }
 
-/// Summarizes the logins that may still work, with the last error of a rotation of their credentials.
+/// Summarizes the logins that may still work, with the cause: an unconfirmed restore, or the last error of a rotation.
 async fn explain_missing_proof(client: &Client, status: &RevocationStatus) -> String {
     let summary = summarize_unproven(status);
+    if restore::is_restore_unconfirmed(client).await {
+        return format!("{summary}; {}", restore::UNCONFIRMED_RESTORE);
+    }
     let open = api::v1::ListRotationsRequest { open_only: true, ..Default::default() };
     // The cause is only a detail, so a failure to read it must not end the wait.
     let response = match client.rotations(open).await {

@@ -12,7 +12,7 @@ use super::{
     non_empty,
     revocation::{
         SubjectKindArg, allowed_reason_codes, dependents, holds, note_partial_publications, parse_subject,
-        remaining_access, schedules, wait_until_tested,
+        remaining_access, restore, schedules, wait_until_tested,
     },
     rotate::follow_rotation,
 };
@@ -58,6 +58,8 @@ pub async fn run(app: &App, args: RevokeArgs) -> CommandResult {
     let client = app.client()?;
     let before = query::fetch_credential(&client, credential).await?;
     dependents::print_dependents(app, &client, yes, |other| other.name == credential).await;
+    // Before the request, because the restore also explains the refusal of a version that it has lost.
+    restore::note_unconfirmed_restore(app, &client).await;
     let expects_replacement = reason_code.parse().is_ok_and(ReasonCode::needs_replacement);
     if !yes {
         app.output.print_note(if expects_replacement {
