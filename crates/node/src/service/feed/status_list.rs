@@ -69,7 +69,10 @@ pub async fn build_status_list(call: &ApiCall, name: &str, uri: String) -> Resul
         let message = format!("there is no credential `{name}` with a version");
         return Err(CallError::refused(Code::UnknownCredential, message));
     }
-    let at = call.now();
+    super::snapshot::check_revocations_complete(&state)?;
+    // A reader checks the list's expiry against its own clock.
+    let lead = call.context.consensus.view().state_lead.unwrap_or_default();
+    let at = Time(call.now().0.saturating_sub(lead.0));
     let packed = pack_statuses(
         state.versions_of(&name).map(|version| (version.number, version_status(&state, version))),
     );
