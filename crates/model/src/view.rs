@@ -210,12 +210,13 @@ impl State {
 
     /// The required consumers that have not settled the event announcing `rotation`'s new version, even if that event
     /// was pruned. Empty until the version is announced. For a key ring, those that its current phase waits for.
+    /// An optional consumer is included while its instances are taking turns.
     pub fn awaited_consumers<'a>(&'a self, rotation: &'a Rotation) -> impl Iterator<Item = &'a Consumer> {
         let of_ring = rotation.ring.iter().flat_map(|_| self.subscribers_of(&rotation.credential));
         let of_login = rotation.ring.is_none().then(|| self.required_consumers_of(rotation));
         // No consumer can be using a version that is on hold, whatever it has acknowledged.
         let is_held = self.blocking_hold(rotation).is_some();
-        of_ring.chain(of_login.into_iter().flatten()).filter(move |consumer| {
+        let required = of_ring.chain(of_login.into_iter().flatten()).filter(move |consumer| {
             // The consumers of a login are already filtered, and may include optional ones after an abort.
             (consumer.required || rotation.ring.is_none())
                 && self.awaited_revision(rotation, consumer).is_some_and(|revision| {
@@ -224,7 +225,8 @@ impl State {
                         || consumer.has_failed_instance(revision)
                         || self.holds_retiring_version(consumer, rotation)
                 })
-        })
+        });
+        required.chain(self.optional_consumers_taking_turns(rotation))
     }
 
     /// The consumers that must acknowledge `rotation`'s new version: the required ones, or after an abort those that

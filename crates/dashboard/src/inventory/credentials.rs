@@ -250,15 +250,17 @@ pub(super) fn render_next_rotation(state: &State, schedule: Option<&Schedule>, n
 
 fn render_consumer_count(state: &State, credential: &Credential) -> Markup {
     let rotation = credential.rotation.and_then(|id| state.rotations().get(&id));
-    let (required, pending) = rotation.map_or((0, 0), |rotation| {
-        (state.required_consumers_of(rotation).count(), state.awaited_consumers(rotation).count())
+    let (switched, pending) = rotation.map_or((0, 0), |rotation| {
+        let awaited = Vec::from_iter(state.awaited_consumers(rotation).map(|consumer| &consumer.name));
+        let switched = state.required_consumers_of(rotation).filter(|it| !awaited.contains(&&it.name));
+        (switched.count(), awaited.len())
     });
     let subscribers = state
         .consumers()
         .values()
         .filter(|consumer| consumer.subscription.covers_credential(&credential.name, &credential.target));
     html! {
-        @if required > 0 { (required - pending) " of " (required) " switched" }
+        @if switched + pending > 0 { (switched) " of " (switched + pending) " switched" }
         @else { @match subscribers.count() { 0 => "none", count => (count), } }
     }
 }

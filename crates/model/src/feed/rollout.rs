@@ -18,7 +18,7 @@ use crate::{
     name::{ConsumerName, CredentialName},
     process::{
         attempt::Job,
-        rotation::{Rotation, RotationStage},
+        rotation::{Rotation, RotationCause, RotationStage},
     },
     resource::{
         consumer::Consumer,
@@ -178,6 +178,35 @@ impl State {
     /// If that has extended the overlap, it stays true until they have had their turns.
     pub(crate) fn keeps_optional_instances_waiting(&self, rotation: &Rotation) -> bool {
         !self.halted_optional_consumers(rotation).is_empty()
+    }
+
+    /// The optional consumers whose instances are still taking turns, or have halted. Ending the old version would restart
+    /// the remaining ones together, with a login that may not work for them. A timed overlap checks this at its deadline.
+    pub(crate) fn optional_consumers_taking_turns(&self, rotation: &Rotation) -> Vec<&Consumer> {
+        let is_taking_turns = |consumer: &Consumer| {
+            rotation.published_revision.is_some_and(|revision| consumer.has_failed_instance(revision))
+                || self.fleet_of(consumer, self.now()).has_waiting_instance()
+        };
+        if !self.has_restart_budget() || !self.is_ordinary_overlap(rotation) {
+            return Vec::new();
+        }
+        let Some(credential) = self.credentials().get(&rotation.credential) else { return Vec::new() };
+        let optional = self.consumers().values().filter(|it| {
+            !it.required && it.subscription.covers_credential(&credential.name, &credential.target)
+        });
+        let consumers = Vec::from_iter(
+            optional.filter(|it| self.holds_retiring_version(it, rotation) && is_taking_turns(it)),
+        );
+        if consumers.is_empty() || self.is_timed_overlap(rotation) { Vec::new() } else { consumers }
+    }
+
+    /// Whether the rotation waits for consumers while the old login works, and is neither aborted nor urgent.
+    fn is_ordinary_overlap(&self, rotation: &Rotation) -> bool {
+        rotation.cause != RotationCause::Revoked
+            && rotation.ring.is_none()
+            && !rotation.is_reverted()
+            && !rotation.replaces_exposed_value()
+            && self.is_overlapping(rotation)
     }
 
     fn halted_optional_consumers(&self, rotation: &Rotation) -> Vec<&Consumer> {

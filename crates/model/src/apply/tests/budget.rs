@@ -276,6 +276,34 @@ fn a_halted_rollout_of_an_optional_consumer_keeps_the_old_login_past_the_deadlin
 }
 
 #[test]
+fn an_optional_consumer_keeps_the_old_login_during_its_turns_although_the_required_ones_have_switched() {
+    for has_failed in [false, true] {
+        let mut rollout = Rollout::serving(Machine::alternating(), 2, &["a", "b"]);
+        rollout.machine.ok(PutConsumer { instances: 2, ..consumer("edge", false) });
+        rollout.machine.ok(consumer("api", true));
+        rollout.publish(&["a", "b"]);
+        assert!(rollout.may_restart("a"));
+        if has_failed {
+            rollout.report("a", Down, 2, false);
+            rollout.fail("a");
+        } else {
+            assert!(!rollout.may_restart("b"));
+        }
+        let revision = rollout.revision();
+        rollout.machine.deliver("api");
+        rollout.machine.enforce("api", revision);
+        rollout.machine.run(rollout.id);
+        assert_eq!(rollout.machine.stage(rollout.id), RotationStage::Drain, "{has_failed}");
+        assert!(!rollout.may_restart("b"));
+
+        rollout.report("a", Serving, 2, false);
+        rollout.enforce("a");
+        assert!(!rollout.is_acknowledged(), "`b` has yet to get its turn");
+        assert!(rollout.may_restart("b") && rollout.is_acknowledged());
+    }
+}
+
+#[test]
 fn a_failure_of_an_optional_consumer_that_blocks_the_next_rotation_is_a_finding() {
     let mut rollout = Rollout::serving(Machine::alternating(), 2, &["a", "b"]);
     rollout.machine.ok(PutConsumer { instances: 2, ..consumer("edge", false) });

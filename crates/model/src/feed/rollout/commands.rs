@@ -17,7 +17,6 @@ use crate::{
     level::Level,
     name::{ConsumerName, CredentialName},
     outcome::{CommandEffect, CommandOutcome},
-    process::rotation::RotationCause,
     refusal::{Code, Refusal},
     resource::credential::Version,
     time::Time,
@@ -305,11 +304,7 @@ impl State {
     fn announcement_in_ordinary_overlap(&self, name: &CredentialName, version: u32) -> Option<u64> {
         let credential = self.credentials().get(name)?;
         let rotation = self.rotations().get(&credential.rotation?)?;
-        let is_ordinary = rotation.cause != RotationCause::Revoked
-            && rotation.ring.is_none()
-            && !rotation.is_reverted()
-            && !rotation.replaces_exposed_value();
-        if is_ordinary && credential.current == Some(version) && self.is_overlapping(rotation) {
+        if credential.current == Some(version) && self.is_ordinary_overlap(rotation) {
             rotation.published_revision
         } else {
             None
