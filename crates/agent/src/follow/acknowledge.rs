@@ -88,17 +88,18 @@ impl<H: ValueSink> FeedFollower<H> {
             return Ok(());
         }
         // If a check is configured, only that check can justify the acknowledgement.
-        if self.credentials.keys().any(|name| self.sink.ack_basis(name) == AckBasis::CheckPassed) {
+        let has_check =
+            self.credentials.keys().any(|name| self.sink.ack_basis(name) == AckBasis::CheckPassed);
+        let is_in_use = |name: &String| self.sink.installed(name).is_some_and(|it| it.is_in_use);
+        if has_check && !self.credentials.keys().all(is_in_use) {
             return Ok(());
         }
+        let basis = if has_check { AckBasis::CheckPassed } else { AckBasis::ProcessAlive };
         let revisions =
             self.credentials.values().flat_map(|pending| &pending.revisions).chain(&self.unrelated_revisions);
         let ranges =
             Vec::from_iter(self.snapshot_range.into_iter().chain(to_ranges(&revisions.copied().collect())));
-        while !self
-            .acknowledge(client, ReceiptStage::Enforced, &ranges, AckBasis::ProcessAlive.as_str())
-            .await?
-        {
+        while !self.acknowledge(client, ReceiptStage::Enforced, &ranges, basis.as_str()).await? {
             sleep(FAILURE_RETRY_DELAY).await;
         }
         Ok(())

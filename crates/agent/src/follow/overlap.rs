@@ -1,6 +1,7 @@
 //! Keeps checking the application while the previous version of a login still works.
 //!
-//! - After a reload, an old worker may answer the first check. So the check must keep passing before the acknowledgement.
+//! - After a reload, an old worker may answer the first check. After a restart, the application may crash right after it,
+//!   when the next replica would already be restarting. So the check must keep passing before the acknowledgement.
 //! - After the acknowledgement, the check runs in the background, so that it delays no event. Repeated failures are
 //!   reported on the event that announced the version, which halts the rotation. A check that passes ends that halt.
 //! - A failed check restarts nothing. The checks stop when the previous version is retired or revoked.
@@ -23,7 +24,7 @@ use crate::{
     value_sink::AckBasis,
 };
 
-/// How long the check must keep passing after a reload.
+/// How long the check must keep passing before the acknowledgement.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 const SETTLE_INTERVAL: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -83,8 +84,9 @@ impl<H: ValueSink> FeedFollower<H> {
     ) -> InstallOutcome {
         let announcement = self.announcements.get(name).filter(|it| it.acknowledged_at.is_none());
         let check = announcement.and_then(|it| self.overlap_check(name, pending, it.version));
+        let must_settle = !self.sink.is_disruptive(name) || self.reports.last_response.is_relied_on;
         let result = match check {
-            Some(check) if !self.sink.is_disruptive(name) => settle(&check).await,
+            Some(check) if must_settle => settle(&check).await,
             Some(check) if !was_installed => check.run().await,
             Some(_) | None => Ok(()),
         };
@@ -191,3 +193,6 @@ async fn settle(check: &CheckCommand) -> Result<(), HookError> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

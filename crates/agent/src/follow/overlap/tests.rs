@@ -1,0 +1,61 @@
+use std::{fs, num::NonZeroU32, path::Path};
+
+use super::*;
+use crate::{
+    FileFormat,
+    config::{CredentialConfig, NotifyMethod, OutputFile},
+    follow::{FollowerOptions, acknowledge::VersionAnnouncement},
+    installer::FileInstaller,
+    secret_file::FileAccess,
+    state::StateDir,
+    value::tests::version,
+};
+
+const CREDENTIAL: &str = "orders-db";
+
+/// An agent that has restarted its application with version 2, and has yet to acknowledge it.
+async fn after_restart(dir: &Path, check: Vec<String>) -> FeedFollower<FileInstaller> {
+    let config = CredentialConfig {
+        name: CREDENTIAL.into(),
+        files: vec![OutputFile {
+            path: dir.join("db.env"),
+            format: FileFormat::Env,
+            template: String::new(),
+            access: FileAccess { mode: 0o600, ..FileAccess::default() },
+        }],
+        notify: NotifyMethod::Hook(vec!["true".into()]),
+        check,
+        check_timeout: Duration::from_secs(60),
+        grace: Some(Duration::ZERO),
+    };
+    let (state_dir, state) = StateDir::open(&dir.join("state")).unwrap();
+    let mut installer = FileInstaller::new(vec![config], state_dir, state, || {});
+    installer.install(&version(2, "new-password")).await.unwrap();
+    let options = FollowerOptions {
+        consumer: None,
+        instance: "web-1".into(),
+        program: NonZeroU32::MIN,
+        acknowledges: true,
+        startup_timeout: None,
+    };
+    let mut follower = FeedFollower::new(installer, options, 0, 0);
+    follower.announcements.insert(CREDENTIAL.into(), VersionAnnouncement::new(2, (1, 1)));
+    follower
+}
+
+/// Confirms a version whose check fails only on its second run. Returns how often the check has run.
+async fn confirm_with_one_failure(was_installed: bool, is_relied_on: bool) -> usize {
+    let dir = tempfile::tempdir().unwrap();
+    let script = format!("cd {} && echo >>checks && [ $(wc -l <checks) -ne 2 ]", dir.path().display());
+    let mut follower = after_restart(dir.path(), vec!["sh".into(), "-c".into(), script]).await;
+    follower.reports.last_response.is_relied_on = is_relied_on;
+    let outcome = follower.confirm_in_use(CREDENTIAL, &mut PendingWork::new(), was_installed).await;
+    assert!(matches!(outcome, InstallOutcome::InUse));
+    fs::read(dir.path().join("checks")).unwrap().len()
+}
+
+#[tokio::test]
+async fn the_check_must_keep_passing_after_a_restart_only_if_other_instances_rely_on_it() {
+    assert_eq!(confirm_with_one_failure(true, false).await, 1);
+    assert!(confirm_with_one_failure(true, true).await > 2);
+}
