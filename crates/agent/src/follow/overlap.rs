@@ -84,10 +84,11 @@ impl<H: ValueSink> FeedFollower<H> {
     ) -> InstallOutcome {
         let announcement = self.announcements.get(name).filter(|it| it.acknowledged_at.is_none());
         let check = announcement.and_then(|it| self.overlap_check(name, pending, it.version));
-        let must_settle = !self.sink.is_disruptive(name) || self.reports.last_response.is_relied_on;
+        // An agent that starts with its host may run before its application does, so one failure proves nothing.
+        let must_settle =
+            !was_installed || !self.sink.is_disruptive(name) || self.reports.last_response.is_relied_on;
         let result = match check {
             Some(check) if must_settle => settle(&check).await,
-            Some(check) if !was_installed => check.run().await,
             Some(_) | None => Ok(()),
         };
         pending.fails_confirmation = result.is_err();

@@ -59,3 +59,8 @@ async fn the_check_must_keep_passing_after_a_restart_only_if_other_instances_rel
     assert_eq!(confirm_with_one_failure(true, false).await, 1);
     assert!(confirm_with_one_failure(true, true).await > 2);
 }
+
+#[tokio::test]
+async fn a_restarted_agent_repeats_a_failed_check_before_it_reports_a_failure() {
+    assert!(confirm_with_one_failure(false, false).await > 2);
+}
