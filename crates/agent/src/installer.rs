@@ -1,6 +1,10 @@
 //! Installs each new value in three steps: write the files, notify the application, run the check.
 
-use std::{collections::BTreeSet, path::PathBuf, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    time::Duration,
+};
 
 use secrecy::{ExposeSecret as _, SecretString};
 
@@ -403,6 +407,10 @@ impl ValueSink for FileInstaller {
             hook_env: hook_env(credential, &self.installed(credential)?.version.to_string()),
             timeout: config.check_timeout,
         })
+    }
+
+    fn written_files(&self, credential: &str) -> BTreeMap<PathBuf, FileFingerprint> {
+        self.state.credentials.get(credential).map(|saved| saved.files.clone()).unwrap_or_default()
     }
 
     fn ack_basis(&self, credential: &str) -> AckBasis {

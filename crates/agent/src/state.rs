@@ -110,6 +110,11 @@ impl FileFingerprint {
     pub fn matches_contents(&self, path: &Path) -> bool {
         fs::read(path).is_ok_and(|bytes| sha256_hex(&bytes) == self.text)
     }
+
+    /// Whether the file at `path` can be read, and has other contents.
+    pub fn is_overwritten(&self, path: &Path) -> bool {
+        fs::read(path).is_ok_and(|bytes| sha256_hex(&bytes) != self.text)
+    }
 }
 
 fn sha256_hex(bytes: &[u8]) -> String {

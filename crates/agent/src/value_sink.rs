@@ -1,9 +1,11 @@
 //! The interface between the feed follower and the destination of values: the agent's files, or the child process
 //! of `revolve exec`.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
-use crate::{AgentError, error::SinkError, hook::CheckCommand, value::CredentialValue};
+use crate::{
+    AgentError, error::SinkError, hook::CheckCommand, state::FileFingerprint, value::CredentialValue,
+};
 
 pub trait ValueSink {
     fn credentials(&self) -> Vec<String>;
@@ -50,6 +52,11 @@ pub trait ValueSink {
 
     /// The check of the installed version, if one is configured and can be expected to pass.
     fn check_command(&self, credential: &str) -> Option<CheckCommand>;
+
+    /// The files that hold the installed version, if another tool may manage them too.
+    fn written_files(&self, _credential: &str) -> BTreeMap<PathBuf, FileFingerprint> {
+        BTreeMap::new()
+    }
 
     /// Inspects the application's sockets. If it should listen and never has, restarts its grace period.
     fn observe_sockets(&mut self, _should_listen: bool) {}

@@ -4,10 +4,11 @@
 //!   when the next replica would already be restarting. So the check must keep passing before the acknowledgement.
 //! - After the acknowledgement, the check runs in the background, so that it delays no event. Repeated failures are
 //!   reported on the event that announced the version, which halts the rotation. A check that passes ends that halt.
+//! - The background check also fails if another tool has overwritten a file, because it may hold the previous version again.
 //! - A failed check restarts nothing. The checks stop when the previous version is retired or revoked.
 //! - The recorded cursor stays before that event, so that a restarted agent resumes the checks.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use revolve_client::{Client, ReceiptStage};
 use tokio::{
@@ -21,6 +22,7 @@ use crate::{
     decision::ValueProgress,
     hook::{CheckCommand, HookError},
     pending::PendingWork,
+    state::FileFingerprint,
     value_sink::AckBasis,
 };
 
@@ -32,6 +34,12 @@ const CHECK_INTERVAL_AFTER_FAILURE: Duration = Duration::from_secs(2);
 /// This many failures in a row are reported.
 const FAILURE_THRESHOLD: u32 = 3;
 
+/// What is checked about one acknowledged version.
+pub(super) struct OverlapCheck {
+    command: Option<CheckCommand>,
+    files: BTreeMap<PathBuf, FileFingerprint>,
+}
+
 #[derive(Default)]
 pub(super) struct OverlapChecks {
     /// For each credential, the acknowledged version and the revisions that announced it.
@@ -42,6 +50,8 @@ pub(super) struct OverlapChecks {
     /// The result that the cluster may have yet to receive.
     unreported: Option<Result<(), String>>,
     failures: u32,
+    /// The detail of the last failure that was due to be reported.
+    pub problem: String,
     /// Whether the cluster may have recorded a failure.
     has_reported_failure: bool,
 }
@@ -66,6 +76,7 @@ impl OverlapChecks {
             Ok(()) => self.unreported = self.has_reported_failure.then_some(Ok(())),
             Err(detail) if self.failures == FAILURE_THRESHOLD => {
                 tracing::warn!("{detail}");
+                self.problem.clone_from(detail);
                 self.unreported = Some(Err(detail.clone()));
             }
             Err(_) => drop(self.unreported.take_if(|earlier| earlier.is_ok())),
@@ -83,7 +94,7 @@ impl<H: ValueSink> FeedFollower<H> {
         was_installed: bool,
     ) -> InstallOutcome {
         let announcement = self.announcements.get(name).filter(|it| it.acknowledged_at.is_none());
-        let check = announcement.and_then(|it| self.overlap_check(name, pending, it.version));
+        let check = announcement.and_then(|it| self.overlap_check(name, pending, it.version)?.command);
         // An agent that starts with its host may run before its application does, so one failure proves nothing.
         let must_settle =
             !was_installed || !self.sink.is_disruptive(name) || self.reports.last_response.is_relied_on;
@@ -116,7 +127,7 @@ impl<H: ValueSink> FeedFollower<H> {
     }
 
     /// The checks of the acknowledged versions that are in their overlap, with the revisions that announced them.
-    pub(super) fn overlap_checks(&self) -> Vec<(CheckCommand, (u64, u64))> {
+    pub(super) fn overlap_checks(&self) -> Vec<(OverlapCheck, (u64, u64))> {
         let checks = self.overlap.acknowledged.iter().filter_map(|(name, (version, revisions))| {
             Some((self.overlap_check(name, self.credentials.get(name)?, *version)?, *revisions))
         });
@@ -138,7 +149,9 @@ impl<H: ValueSink> FeedFollower<H> {
             Some(Err(detail)) => Some((ReceiptStage::Failed, detail)),
             // The revisions may be those of a snapshot that another credential still keeps from being acknowledged.
             Some(Ok(())) if self.snapshot_range.is_none() => {
-                Some((ReceiptStage::Enforced, AckBasis::CheckPassed.as_str().to_owned()))
+                let has_commands = checks.iter().all(|check| check.command.is_some());
+                let basis = if has_commands { AckBasis::CheckPassed } else { AckBasis::GraceElapsed };
+                Some((ReceiptStage::Enforced, basis.as_str().to_owned()))
             }
             Some(Ok(())) | None => None,
         };
@@ -162,17 +175,29 @@ impl<H: ValueSink> FeedFollower<H> {
     }
 
     /// The check of `version`, if that is installed and another version still works.
-    fn overlap_check(&self, name: &str, pending: &PendingWork, version: u32) -> Option<CheckCommand> {
+    fn overlap_check(&self, name: &str, pending: &PendingWork, version: u32) -> Option<OverlapCheck> {
         let is_overlapping = self.sink.installed(name).is_some_and(|it| it.version == version)
             && self.sink.installed_ring(name).is_none()
             && pending.has_other_live_version(Some(version));
-        if is_overlapping && self.is_known_instance() { self.sink.check_command(name) } else { None }
+        if !is_overlapping || !self.is_known_instance() {
+            return None;
+        }
+        let (command, files) = (self.sink.check_command(name), self.sink.written_files(name));
+        (command.is_some() || !files.is_empty()).then_some(OverlapCheck { command, files })
     }
 }
 
-async fn run_all(checks: Vec<CheckCommand>) -> Result<(), String> {
-    for check in checks {
-        if let Err(error) = check.run().await {
+async fn run_all(checks: Vec<OverlapCheck>) -> Result<(), String> {
+    for OverlapCheck { command, files } in checks {
+        if let Some((path, _)) = files.iter().find(|(path, fingerprint)| fingerprint.is_overwritten(path)) {
+            return Err(format!(
+                "another program has overwritten `{}`; stop it from doing so, and restart the agent",
+                path.display()
+            ));
+        }
+        if let Some(command) = command
+            && let Err(error) = command.run().await
+        {
             return Err(format!("the application no longer passes its check: {error}"));
         }
     }

@@ -171,6 +171,7 @@ impl<H: ValueSink> FeedFollower<H> {
             Some((name, pending)) => {
                 pending.failure.clone().unwrap_or_else(|| format!("it has no value of `{name}`"))
             }
+            None if self.overlap.is_failing() => self.overlap.problem.clone(),
             None => "it no longer passes its check".to_owned(),
         };
         let version = |name: &String| Some((name.clone(), self.sink.installed(name)?.version));

@@ -64,3 +64,19 @@ async fn the_check_must_keep_passing_after_a_restart_only_if_other_instances_rel
 async fn a_restarted_agent_repeats_a_failed_check_before_it_reports_a_failure() {
     assert!(confirm_with_one_failure(false, false).await > 2);
 }
+
+#[tokio::test]
+async fn a_file_that_is_overwritten_during_the_overlap_fails_the_check() {
+    for check in [Vec::new(), vec!["true".to_owned()]] {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("db.env");
+        let mut follower = after_restart(dir.path(), check).await;
+        follower.record_acknowledgement(CREDENTIAL);
+        let run = || run_all(follower.overlap_checks().into_iter().map(|(check, _)| check).collect());
+        assert_eq!(run().await, Ok(()));
+        fs::write(&path, "ORDERS_DB_PASSWORD=old-password\n").unwrap();
+        assert!(run().await.unwrap_err().contains("has overwritten"));
+        fs::remove_file(&path).unwrap();
+        assert_eq!(run().await, Ok(()), "an application may remove the file that it has read");
+    }
+}
