@@ -25,7 +25,7 @@ use model::{
     sealed::associated,
     time::Time,
 };
-use provider_sdk::Login;
+use provider_sdk::{Login, Requirements};
 use secrecy::SecretString;
 use stage::{
     POLL_TIMEOUT, ProviderFixture, expect_success, failure_class, is_session_alive, perform, probed_liveness,
@@ -263,6 +263,29 @@ async fn password_accepted_without_a_session_counts_as_live() {
         admin.batch_execute(repair).await.unwrap();
     }
     expect_success(&stage.perform(Step::Verify, &both).await);
+}
+
+#[tokio::test]
+async fn check_names_a_database_of_a_break_glass_role_that_is_closed_to_the_admin() {
+    let stage = ProviderFixture::new().await;
+    let admin = stage.postgres.admin().await;
+    for statements in [
+        "CREATE DATABASE shop",
+        "CREATE DATABASE unrelated",
+        "REVOKE CONNECT ON DATABASE shop, unrelated FROM PUBLIC; GRANT CONNECT ON DATABASE shop TO orders",
+    ] {
+        admin.batch_execute(statements).await.unwrap();
+    }
+    let list_fixes = async || {
+        let requirements =
+            Requirements { break_glass_roles: &stage.target.break_glass_roles, ..Requirements::default() };
+        let issues = stage.provider().check(requirements).await.unwrap();
+        Vec::from_iter(issues.into_iter().filter_map(|issue| issue.fix))
+    };
+    let fix = r#"GRANT CONNECT ON DATABASE "shop" TO "revolve""#;
+    assert_eq!(list_fixes().await, [fix]);
+    admin.batch_execute(fix).await.unwrap();
+    assert_eq!(list_fixes().await, [""; 0]);
 }
 
 #[tokio::test]

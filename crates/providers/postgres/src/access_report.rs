@@ -40,17 +40,26 @@ struct RoleAbilities {
 
 /// Says what a member of the role could do that Revolve would not notice.
 pub async fn check_role(client: &AdminSession, role: &str) -> Result<Vec<PreflightIssue>, Fault> {
-    let mut abilities = read_abilities(client, role, "", false).await?;
+    const CLOSED_DATABASES: &str = "SELECT datname::text, current_user::text FROM pg_database \
+        WHERE datname::text = ANY($1) AND datallowconn AND NOT has_database_privilege(oid, 'CONNECT') ORDER BY 1";
+    let mut abilities = read_abilities(client, role, "", true).await?;
+    let closed = query(client, CLOSED_DATABASES, &[&abilities.databases]).await?;
     if !abilities.can_read_hashes && !abilities.logins.is_empty() {
         let logins = abilities.logins.join("`, `");
         abilities.gaps.push(format!(
             "the password of `{logins}`, which the role can change, unless Revolve manages that login"
         ));
     }
-    let notice = |gap| {
+    let notice = |gap: String| {
         PreflightIssue::notice(format!("when a grant or lease of `{role}` ends, Revolve cannot check {gap}"))
     };
-    Ok(abilities.gaps.into_iter().map(notice).collect())
+    let mut issues = Vec::from_iter(abilities.gaps.into_iter().map(notice));
+    issues.extend(closed.iter().map(|row| {
+        let (database, admin): (&str, &str) = (row.get(0), row.get(1));
+        notice(format!("the objects in database `{database}`, because `{admin}` may not connect to it"))
+            .with_fix(grant_connect(database, admin))
+    }));
+    Ok(issues)
 }
 
 impl PostgresProvider {
@@ -104,14 +113,17 @@ impl PostgresProvider {
     }
 }
 
+fn grant_connect(database: &str, admin: &str) -> String {
+    format!("GRANT CONNECT ON DATABASE {} TO {}", escape_identifier(database), escape_identifier(admin))
+}
+
 fn unread_database(database: &str, admin: &str) -> AccessFact {
     AccessFact {
         key: None,
         description: format!("Revolve could not check what was changed in database `{database}`"),
         advice: format!(
-            "check its privileges and functions yourself, and let Revolve connect there: `GRANT CONNECT ON DATABASE {} TO {}`",
-            escape_identifier(database),
-            escape_identifier(admin)
+            "check its privileges and functions yourself, and let Revolve connect there: `{}`",
+            grant_connect(database, admin)
         ),
         beneficiaries: vec![ANYONE.to_owned()],
     }
