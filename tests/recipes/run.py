@@ -112,6 +112,8 @@ def check_conformance(trial: Trial) -> None:
         first_value = key.secret
     if first_value:
         arguments += ["--value-file", trial.write_file("first-value", first_value)]
+        for account in trial.service.accounts[1:]:
+            arguments += ["--value-file", trial.write_file("second-value", trial.service.keys_of(account)[0].secret)]
     print(trial.run_revolve("target", "test", "--yes", "--file", trial.declare_target(), *arguments))
 
 

@@ -41,7 +41,10 @@ async fn passwords_conform_and_are_adopted_rotated_and_revoked() {
     target.assert_test_fails("spare_a", "authentication is turned off");
     run(&["auth", "enable"]);
 
-    target.assert_conforms_only_with_password(&["spare_a", "spare_b"], "password-of-spare_a");
+    target.assert_conforms_only_with_passwords(
+        &["spare_a", "spare_b"],
+        &["password-of-spare_a", "password-of-spare_b"],
+    );
     target.sweep(&["spare_a", "spare_b"]).await;
     target.assert_test_fails("revolve", "is Revolve's own user");
     target

@@ -15,7 +15,8 @@ const SETUP: &str = r#"
     CREATE USER orders WITH PASSWORD 'password-of-orders'; GRANT ALL ON shop TO orders;
     CREATE USER "o'brien\\\"; b" WITH PASSWORD 'unused'; GRANT ALL ON shop TO "o'brien\\\"; b";
     CREATE USER reader WITH PASSWORD 'password-of-reader'; GRANT READ ON shop TO reader;
-    CREATE USER spare_a WITH PASSWORD 'password-of-spare_a'; CREATE USER spare_b WITH PASSWORD 'unused';
+    CREATE USER spare_a WITH PASSWORD 'password-of-spare_a';
+    CREATE USER spare_b WITH PASSWORD 'password-of-spare_b';
     GRANT READ ON archive TO spare_a; REVOKE READ ON archive FROM spare_a"#;
 
 #[tokio::test]
@@ -33,7 +34,10 @@ async fn passwords_conform_and_are_adopted_rotated_and_revoked() {
         access: ("password", "password-of-revolve".into()),
     };
 
-    target.assert_conforms_only_with_password(&["spare_a", "spare_b"], "password-of-spare_a");
+    target.assert_conforms_only_with_passwords(
+        &["spare_a", "spare_b"],
+        &["password-of-spare_a", "password-of-spare_b"],
+    );
     target.sweep(&["spare_a", "spare_b"]).await;
     target.assert_test_fails("revolve", "is Revolve's own user");
     target

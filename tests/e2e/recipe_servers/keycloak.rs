@@ -31,9 +31,9 @@ async fn secrets_conform_and_rotate_under_a_running_client_without_a_failed_requ
         access: ("client_secret", "secret-of-revolve".into()),
     };
 
-    target.assert_conforms_only_with_password(&["tested"], "secret-of-tested");
+    target.assert_conforms_only_with_passwords(&["tested"], &["secret-of-tested"]);
     target.sweep(&["tested"]).await;
-    target.assert_conforms_only_with_password(&["web-a", "web-b"], "secret-of-web-a");
+    target.assert_conforms_only_with_passwords(&["web-a", "web-b"], &["secret-of-web-a", "secret-of-web-b"]);
     target.assert_test_fails("revolve", "the client that Revolve signs in as");
     target.assert_test_fails("public", "has no secret");
     let viewer = target.with_param("client_id", "viewer").with_access("secret-of-viewer");

@@ -65,7 +65,7 @@ async fn users_conform_and_alternate_only_with_equal_rights() {
     put_user("revolve", ACCESS, "orders");
     target.assert_test_fails("tested", "restapi.roles_enabled");
     put_user("revolve", ACCESS, "security_rest_api_access");
-    target.assert_conforms_only_with_password(&["tested", "café a+b@c"], ADOPTED);
+    target.assert_conforms_only_with_passwords(&["tested", "café a+b@c"], &[ADOPTED, ADOPTED]);
     target.sweep(&["tested", "café a+b@c"]).await;
     target.assert_test_fails("revolve", "the user that Revolve signs in as");
     target.assert_test_fails("kibanaserver", "the user is reserved");

@@ -43,15 +43,19 @@ impl RecipeTarget {
 
     /// For a recipe whose account is only the name of its keys. Returns the report.
     pub fn assert_conforms_with_any_account(&self, accounts: &[&str]) -> String {
-        let (has_passed, output) = self.run_conformance_suite(accounts, None);
+        let (has_passed, output) = self.run_conformance_suite(accounts, &[]);
         assert!(has_passed && output.contains("both logged in"), "{output}");
         output
     }
 
-    /// For a recipe that replaces an account's only password. `password` is that of the first account.
-    pub fn assert_conforms_only_with_password(&self, accounts: &[&str], password: &str) {
-        self.assert_test_fails_with_accounts(accounts, "nothing was changed");
-        let (has_passed, output) = self.run_conformance_suite(accounts, Some(password));
+    /// For a recipe that replaces an account's only password. `passwords` are those of the accounts.
+    pub fn assert_conforms_only_with_passwords(&self, accounts: &[&str], passwords: &[&str]) {
+        for count in 0..passwords.len() {
+            let (has_passed, output) = self.run_conformance_suite(accounts, &passwords[..count]);
+            let unwrapped = Vec::from_iter(output.split_whitespace()).join(" ");
+            assert!(!has_passed && unwrapped.contains("nothing was changed"), "{output}");
+        }
+        let (has_passed, output) = self.run_conformance_suite(accounts, passwords);
         assert!(has_passed && output.contains("both logged in"), "{output}");
         assert!(!output.contains("accepts any account"), "{output}");
     }
@@ -71,12 +75,12 @@ impl RecipeTarget {
     }
 
     pub fn assert_test_fails_with_accounts(&self, accounts: &[&str], message: &str) {
-        let (has_passed, output) = self.run_conformance_suite(accounts, None);
+        let (has_passed, output) = self.run_conformance_suite(accounts, &[]);
         let unwrapped = Vec::from_iter(output.split_whitespace()).join(" ");
         assert!(!has_passed && unwrapped.contains(message), "expected {message:?} in:\n{output}");
     }
 
-    fn run_conformance_suite(&self, accounts: &[&str], first_value: Option<&str>) -> (bool, String) {
+    fn run_conformance_suite(&self, accounts: &[&str], values: &[&str]) -> (bool, String) {
         let access = json!({ self.access.0: { "env": "ACCESS" } });
         let spec = json!({ "provider": self.recipe, "params": self.params, "access": access });
         let file = tempfile::NamedTempFile::new().unwrap();
@@ -87,9 +91,9 @@ impl RecipeTarget {
         .unwrap();
         let mut command = revolve(["target", "test", "--yes", "-f"]);
         command.arg(file.path()).args(accounts.iter().flat_map(|account| ["--account", account]));
-        let value_file = tempfile::NamedTempFile::new().unwrap();
-        if let Some(value) = first_value {
-            fs::write(&value_file, value).unwrap();
+        let value_files = Vec::from_iter(values.iter().map(|_| tempfile::NamedTempFile::new().unwrap()));
+        for (value_file, value) in value_files.iter().zip(values) {
+            fs::write(value_file, value).unwrap();
             command.arg("--value-file").arg(value_file.path());
         }
         let output = command.env("ACCESS", &self.access.1).output().unwrap();

@@ -31,9 +31,9 @@ pub struct TargetTestArgs {
     /// A test account, left without a working login; give two to test alternating users
     #[arg(long = "account", value_name = "ACCOUNT", required = true, value_parser = NonEmptyStringValueParser::new())]
     accounts: Vec<String>,
-    /// File with the first account's current key or password, which the test ends; required for recipes that would replace it
-    #[arg(long, value_name = "FILE")]
-    value_file: Option<PathBuf>,
+    /// File with an account's current key or password, which the test ends; recipes that would replace it need one for each account, in order
+    #[arg(long = "value-file", value_name = "FILE")]
+    value_files: Vec<PathBuf>,
     /// Directory with the executables for targets of kind `exec`
     #[arg(long, value_name = "DIR")]
     exec_folder: Option<PathBuf>,
@@ -53,12 +53,18 @@ pub async fn run(app: &App, args: TargetTestArgs) -> CommandResult {
         .check_access(secret_names)
         .map_err(|error| CommandError::refused(error.to_string(), hint))?;
     let strategy = adopt::choose_strategy(kind, &target, &args.accounts)?;
-    let first_value = args.value_file.as_deref().map(read_secret).transpose()?;
-    let first_value = first_value
-        .map(|text| kind.import_value(&target, &text))
-        .transpose()
-        .map_err(|error| CommandError::refused(format!("`--value-file`: {error}"), ""))?;
-    if first_value.is_none() && kind.key_rules(&target).rotates_itself {
+    if args.value_files.len() > args.accounts.len() {
+        return Err(CommandError::usage(
+            "there are more value files than accounts",
+            "pass at most one `--value-file` for each `--account`",
+        ));
+    }
+    let mut values = Vec::new();
+    for file in &args.value_files {
+        let value = kind.import_value(&target, &read_secret(file)?);
+        values.push(value.map_err(|error| CommandError::refused(format!("`--value-file`: {error}"), ""))?);
+    }
+    if values.is_empty() && kind.key_rules(&target).rotates_itself {
         let message = format!("a `{}` token rotates itself, so the test needs a first one", target.provider);
         return Err(CommandError::usage(message, "create a token for the test, and add `--value-file FILE`"));
     }
@@ -68,7 +74,7 @@ pub async fn run(app: &App, args: TargetTestArgs) -> CommandResult {
         || kind.capabilities(&target).origin == ValueOrigin::Generated;
     // Elsewhere, an existing key stops the test, unless it is the one in `--value-file`.
     let replaced_count =
-        if replaces_any_value { args.accounts.len() } else { usize::from(first_value.is_some()) };
+        if replaces_any_value { args.accounts.len() } else { usize::from(!values.is_empty()) };
     let question = describe_test(&target, &args.accounts, &args.accounts[..replaced_count]);
     confirm(&app.output, args.yes, &question, target.name.as_str())?;
     let suite = ConformanceSuite {
@@ -84,7 +90,7 @@ pub async fn run(app: &App, args: TargetTestArgs) -> CommandResult {
     };
     let mut print_result = Ok(());
     let reports = suite
-        .run_from(first_value, &mut |report| {
+        .run_from(&values, &mut |report| {
             if print_result.is_ok() {
                 print_result = app.output.print_stream_item(&ConformanceRow(report));
             }

@@ -13,7 +13,7 @@ clients:
   - {clientId: tested, secret: secret-of-tested, serviceAccountsEnabled: true, attributes: {rotation: two-years}}
   # These have neither a service account nor the policy.
   - {clientId: web-a, secret: secret-of-web-a}
-  - {clientId: web-b, attributes: {client.secret.authentication.allowed.method: client_secret_basic}}
+  - {clientId: web-b, secret: secret-of-web-b, attributes: {client.secret.authentication.allowed.method: client_secret_basic}}
   - {clientId: public, publicClient: true}
   - {clientId: no-policy, secret: secret-of-no-policy, serviceAccountsEnabled: true}
   - {clientId: short-lived, secret: secret-of-short-lived, serviceAccountsEnabled: true, attributes: {rotation: one-day}}

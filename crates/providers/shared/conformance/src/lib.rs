@@ -90,20 +90,21 @@ type CheckResult = Result<CheckVerdict, CheckError>;
 impl ConformanceSuite<'_> {
     /// Runs the checks in order and reports each. Stops after a failure that later checks depend on.
     pub async fn run(&self, report: &mut (dyn FnMut(&CheckReport) + Send)) -> Vec<CheckReport> {
-        self.run_from(None, report).await
+        self.run_from(&[], report).await
     }
 
-    /// Like [`Self::run`], but adopts a working value as the first login. A token that rotates itself needs one,
-    /// and so does a recipe whose accounts always have a value.
+    /// Like [`Self::run`], but is given the accounts' working values in their order, and adopts the first. A token that
+    /// rotates itself needs one, and a recipe whose accounts always have a value needs one for each account.
     pub async fn run_from(
         &self,
-        first_value: Option<Material>,
+        values: &[Material],
         report: &mut (dyn FnMut(&CheckReport) + Send),
     ) -> Vec<CheckReport> {
         let mut trial = TrialRotation::new(self);
         let initial_values = trial.values_at_target().await.ok();
-        let lacks_value =
-            first_value.is_none() && trial.would_replace_existing_value(initial_values.as_deref());
+        let first_value = values.first();
+        let lacks_value = trial.would_replace_existing_value(initial_values.as_deref())
+            && !trial.covers_every_account(values).await;
         let (mut checks, mut reports) = (CHECKS, Vec::new());
         if first_value.is_some() || lacks_value || trial.rules().rotates_itself {
             // No candidate can be prepared before the value is adopted.
@@ -116,7 +117,7 @@ impl ConformanceSuite<'_> {
                 let accounts = self.strategy.usernames().join("` and `");
                 ("the account is a spare one", Err(CheckError::ExistingValueNotGiven { accounts }))
             } else {
-                self.run_check(check, first_value.as_ref(), &mut trial).await
+                self.run_check(check, first_value, &mut trial).await
             };
             let verdict = result.unwrap_or_else(|error| CheckVerdict::Failed(error.to_string()));
             let must_stop = check.is_prerequisite() && matches!(verdict, CheckVerdict::Failed(_));

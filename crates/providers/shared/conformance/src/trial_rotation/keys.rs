@@ -4,8 +4,8 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use model::process::attempt::{FailureClass, PlaceholderKey, Step, StepOutcome, UnfinishedStep};
 use provider_sdk::{
-    IssueRequest, KeyRules, Login, Material, RetireRequest, ValueOrigin, is_builtin_kind, rights::difference,
-    target::find_target_kind,
+    IssueRequest, KeyRules, Login, Material, Probe, RetireRequest, ValueOrigin, is_builtin_kind,
+    rights::difference, target::find_target_kind,
 };
 use workers::{
     steps::find_adopted_key,
@@ -87,6 +87,16 @@ impl TrialRotation<'_> {
         rules.replaces_in_place
             || (rules.keeps_last && initial_values.is_none_or(|ids| !ids.is_empty()))
             || (is_recipe && !matches!(self.origin(), Ok(ValueOrigin::Issued)))
+    }
+
+    /// Whether `values` has the current value of each account. The first is not tested here, because its adoption does that.
+    pub(crate) async fn covers_every_account(&self, values: &[Material]) -> bool {
+        let accounts = self.suite.strategy.usernames();
+        let (Some(account), Some(value)) = (accounts.get(1), values.get(1)) else {
+            return values.len() >= accounts.len();
+        };
+        let probe = self.probe(&Login::new(*account, value.clone())).await;
+        !matches!(probe, Probe::Refused(_) | Probe::Unknown(_))
     }
 
     pub(super) const fn placeholder_id(&self) -> Option<&String> {

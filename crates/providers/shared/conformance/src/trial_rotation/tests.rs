@@ -199,8 +199,9 @@ fn in_place(rotates_itself: bool) -> KeyService {
     KeyService::new(KeyRules { replaces_in_place: true, rotates_itself, ..KeyRules::default() })
 }
 
-async fn assert_passes(suite: ConformanceSuite<'_>, first: Option<Login>) {
-    let reports = suite.run_from(first.map(|login| login.material), &mut |_| {}).await;
+async fn assert_passes(suite: ConformanceSuite<'_>, logins: impl IntoIterator<Item = Login>) {
+    let values = Vec::from_iter(logins.into_iter().map(|login| login.material));
+    let reports = suite.run_from(&values, &mut |_| {}).await;
     assert!(!reports.iter().any(|report| matches!(report.verdict, CheckVerdict::Failed(_))), "{reports:#?}");
 }
 
@@ -213,7 +214,8 @@ async fn the_suite_passes_under_each_rule() {
     assert_passes(service.suite(), Some(service.add_key("app"))).await;
     let service = in_place(false);
     let strategy = Strategy::AlternatingUsers { usernames: ["key1".into(), "key2".into()] };
-    assert_passes(ConformanceSuite { strategy, ..service.suite() }, Some(service.add_key("key1"))).await;
+    let logins = ["key1", "key2"].map(|account| service.add_key(account));
+    assert_passes(ConformanceSuite { strategy, ..service.suite() }, logins).await;
     let service = in_place(true);
     assert_passes(service.suite(), Some(service.add_key("initial"))).await;
 }
@@ -225,6 +227,21 @@ async fn the_suite_does_not_replace_an_only_key_that_it_was_not_given() {
         let reports = service.suite().run(&mut |_| {}).await;
         assert_eq!(service.id_of(&in_use).as_deref(), Some("app"));
         assert_eq!(service.state().issued, 0);
+        let verdict = &reports.last().unwrap().verdict;
+        assert!(matches!(verdict, CheckVerdict::Failed(it) if it.contains("`--value-file`")), "{reports:#?}");
+    }
+}
+
+#[tokio::test]
+async fn the_suite_does_not_replace_the_key_of_a_second_account_that_it_was_not_given() {
+    for second in [None, Some(Material::from(Password::generate(&SecretPolicy::default())))] {
+        let service = in_place(false);
+        let strategy = Strategy::AlternatingUsers { usernames: ["spare".into(), "app".into()] };
+        let (spare, in_use) = (service.add_key("spare"), service.add_key("app"));
+        let values = Vec::from_iter(std::iter::once(spare.material).chain(second));
+        let reports = ConformanceSuite { strategy, ..service.suite() }.run_from(&values, &mut |_| {}).await;
+        assert_eq!(service.id_of(&in_use).as_deref(), Some("app"));
+        assert_eq!(service.ids(), ["app", "spare"]);
         let verdict = &reports.last().unwrap().verdict;
         assert!(matches!(verdict, CheckVerdict::Failed(it) if it.contains("`--value-file`")), "{reports:#?}");
     }
