@@ -369,7 +369,7 @@ impl<'a> FindingSearch<'a> {
                 "The login of {} cannot be removed from `{target}`, {}. Revolve keeps trying, so you only need to \
                  fix the cause.{}",
                 describe_grant(id),
-                if grant.refused_at.is_some() { "although its access has ended" } else { "and may still work" },
+                if grant.proven_refused_at().is_some() { "although its access has ended" } else { "and may still work" },
                 quote(
                     "The last error was",
                     &super::sanitize_line_up_to(&failure.message.describe(), caps::TEXT_BYTES)

@@ -261,8 +261,8 @@ pub(super) const WORDING: &[(NoteCode, &str)] = &[
     ),
     (
         NoteCode::PersonLeft,
-        "`{person}` has left, and Revolve has ended any personal tokens and break-glass grants that they had \
-         (tokens: {tokens}, grants: {ended_grants}). Check what other access they had, and replace any \
+        "`{person}` has left, so Revolve has revoked their personal tokens and begun to end their break-glass \
+         grants (tokens: {tokens}, grants: {ended_grants}). Check what other access they had, and replace any \
          administrative secret of a target or store that they supplied.",
     ),
     (

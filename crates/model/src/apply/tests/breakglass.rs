@@ -132,6 +132,20 @@ fn a_grant_goes_from_request_to_review() {
 }
 
 #[test]
+fn a_finding_says_that_access_has_ended_only_once_its_login_is_refused() {
+    let mut machine = at_level_4();
+    machine.ok(request());
+    machine.ok_by("bob", ApproveGrant { id: ID });
+    perform(&mut machine, &ACTIVATION);
+    machine.ok(end());
+    for step in TEARDOWN {
+        let texts = findings(&machine, Kind::BreakglassUsed);
+        assert_eq!(texts.iter().any(|text| text.contains("has ended")), step == Step::Remove, "{texts:?}");
+        perform(&mut machine, &[step]);
+    }
+}
+
+#[test]
 fn a_request_needs_an_allowed_role_a_ticket_a_reason_and_a_valid_duration() {
     let mut machine = Machine::with_target();
     machine.refused(Code::RoleNotAllowed, RequestGrant { role: "superuser".into(), ..request() });

@@ -71,8 +71,13 @@ impl<'a> FindingSearch<'a> {
                 ),
             )
         });
-        let ended = grant.ended.as_ref();
-        let ended = ended.map(|(_, at)| ("over", *at, format!("{access} has ended and needs a review.")));
+        let may_still_work = grant.principal.is_some() && grant.proven_refused_at().is_none();
+        let status = if may_still_work {
+            "has expired or was stopped, and needs a review. No test has shown yet that its login is refused everywhere."
+        } else {
+            "has ended and needs a review."
+        };
+        let ended = grant.ended.as_ref().map(|(_, at)| ("over", *at, format!("{access} {status}")));
         let all = [approved, started, revealed, ended].into_iter().flatten();
         let described = all.map(|(step, since, text)| {
             let (object, next_step) = (format!("grant/{id}/{step}"), format!("revolve breakglass get {id}"));
