@@ -169,6 +169,15 @@ fn mariadb_incidents() -> Vec<Incident> {
             ..Incident::default()
         },
         Incident {
+            name: "add a trigger with an emoji, and another after it",
+            statements: "SET NAMES utf8mb4; CREATE TABLE notes (note VARCHAR(9) CHECK (HEX(note) = 'F09F988021')) CHARSET utf8mb4; \
+                CREATE TRIGGER smiled BEFORE INSERT ON notes for each  row SET NEW.note = '😀'; \
+                CREATE TRIGGER stressed BEFORE INSERT ON notes FOR EACH ROW SET NEW.note = CONCAT(NEW.note, '!')",
+            application_runs: "INSERT INTO notes VALUES ('')",
+            review: &["trigger shop.smiled"],
+            ..Incident::default()
+        },
+        Incident {
             name: "create a function in another mode",
             statements: "SET sql_mode = 'ANSI_QUOTES'; CREATE FUNCTION counted() RETURNS INT READS SQL DATA RETURN (SELECT count(*) FROM \"orders\")",
             application_runs: "SELECT counted()",

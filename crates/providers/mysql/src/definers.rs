@@ -137,7 +137,7 @@ async fn hand_over(
         let next: Vec<String> = session.query_with_params(NEXT_TRIGGER, key).await.map_err(read_fault)?;
         let body: Vec<String> = session.query_with_params(TRIGGER_BODY, key).await.map_err(read_fault)?;
         if let (Some(next), Some(body)) = (next.first(), body.first()) {
-            let head = statement.strip_suffix(body.as_str()).ok_or_else(unreadable)?;
+            let (head, body) = split_trigger(&statement, body).ok_or_else(unreadable)?;
             statement = format!("{head} PRECEDES {} {body}", quote_identifier(next));
         }
     }
@@ -150,6 +150,23 @@ async fn hand_over(
         .execute("EXECUTE IMMEDIATE @definition")
         .await
         .map_err(|error| errors::classify_write_error(&error))
+}
+
+/// Splits a trigger's definition before its body. `listed_body` comes from `information_schema`, which alters some text,
+/// such as an emoji. The body is then found by the keywords that precede it.
+fn split_trigger<'a>(definition: &'a str, listed_body: &str) -> Option<(&'a str, &'a str)> {
+    let body_len = if definition.ends_with(listed_body) {
+        listed_body.len()
+    } else {
+        let text = definition.to_ascii_uppercase();
+        let body = text.match_indices(char::is_whitespace).find_map(|(start, _)| {
+            ["FOR", "EACH", "ROW"]
+                .into_iter()
+                .try_fold(&text[start..], |rest, word| rest.trim_start().strip_prefix(word))
+        })?;
+        body.len()
+    };
+    Some(definition.split_at(definition.len() - body_len))
 }
 
 /// The server quotes the definer with double quotes if the object was created with `ANSI_QUOTES`.
