@@ -383,6 +383,21 @@ impl<'a> FindingSearch<'a> {
         (self.selector.matches_target(target) && (is_for_all || !owners.is_empty())).then_some(owners)
     }
 
+    /// Like [`Self::selected_owners_at`], for the owners whom the grant concerns.
+    pub(crate) fn selected_owners_of_grant(self, grant: &Grant) -> Option<Vec<String>> {
+        let mut owners = self.selected_owners_at(&grant.target)?;
+        owners.retain(|owner| self.concerns_owner(grant, owner));
+        let is_for_all = self.selector.environments.is_empty() && self.selector.owners.is_empty();
+        (is_for_all || !owners.is_empty()).then_some(owners)
+    }
+
+    /// A break-glass grant does not concern a team that lacks its role. Access that needs no approver at the time, which
+    /// includes an envelope, concerns everyone at the target.
+    pub(crate) fn concerns_owner(self, grant: &Grant, owner: &str) -> bool {
+        let needs_approver = grant.lease.is_none() && grant.envelope.is_none() && !grant.without_approver;
+        !(needs_approver && self.state.is_role_of_other_teams(&grant.target, &grant.role, owner))
+    }
+
     pub(crate) fn selects_event(self, event: &Event) -> bool {
         let is_in_environment = self.selector.environments.is_empty()
             || match &event.about {

@@ -151,7 +151,7 @@ impl<'a> FindingSearch<'a> {
         }
         let still_live = || grant.still_live_note().map(Note::describe);
         let reason = last_failure_message(&grant.progress.retry).or_else(still_live)?;
-        let owners = self.selected_owners_at(&grant.target)?;
+        let owners = self.selected_owners_of_grant(grant)?;
         let is_unproven =
             grant.stage == GrantStage::ProveRefused && grant.progress.retry.last_failure.is_some();
         let since = grant.ended.as_ref().map_or(grant.requested, |(_, at)| *at);

@@ -377,7 +377,7 @@ impl<'a> FindingSearch<'a> {
             );
             let next_step = format!("revolve target check {target}");
             let finding = Finding::new(Kind::GrantStuck, format!("grant/{id}"), *since, text, next_step);
-            Some(self.with_grant_failure_cause(grant, finding.with_owners(self.selected_owners_at(target)?)))
+            Some(self.with_grant_failure_cause(grant, finding.with_owners(self.selected_owners_of_grant(grant)?)))
         })
     }
 

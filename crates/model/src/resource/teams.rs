@@ -12,7 +12,10 @@ use smol_str::SmolStr;
 
 use crate::{
     Actor, State,
-    access::{scope::matches_filter, token::ScopedRole},
+    access::{
+        scope::{matches_any, matches_filter},
+        token::ScopedRole,
+    },
     apply::{Apply, check, put_if_changed, refuse},
     caps,
     level::Level,
@@ -74,12 +77,7 @@ impl TeamAccess {
     }
 
     pub(crate) fn includes(&self, identity: &Identity) -> bool {
-        let includes = |names: &str, name: &str| {
-            names.is_empty()
-                || is_named(names, name)
-                || names.split(',').any(|part| is_named(part.trim(), name))
-        };
-        includes(&self.owner, &identity.owner) && includes(&self.environment, &identity.environment)
+        includes_name(&self.owner, &identity.owner) && includes_name(&self.environment, &identity.environment)
     }
 
     /// Whether the entry names exactly one owner, and the selector matches that owner and the entry's environment.
@@ -156,6 +154,11 @@ pub(crate) fn is_within(limits: &[String], names: &str) -> bool {
 /// Whether `declared` is `*`, or equals `name` apart from case.
 pub(crate) fn is_named(declared: &str, name: &str) -> bool {
     declared == EVERYTHING || is_same_name(declared, name)
+}
+
+/// Whether a team's owner or environment, which may be empty or a list, includes `name`.
+fn includes_name(names: &str, name: &str) -> bool {
+    names.is_empty() || is_named(names, name) || names.split(',').any(|part| is_named(part.trim(), name))
 }
 
 /// Whether two owners or environments are equal apart from case.
@@ -246,6 +249,16 @@ impl State {
             return self.teams_at_target_below_level_6(target).into();
         }
         self.teams_of(&format!("target/{target}")).into()
+    }
+
+    /// Whether `owner` is one of the target's teams, and only others of them have this break-glass role.
+    pub(crate) fn is_role_of_other_teams(&self, target: &TargetName, role: &str, owner: &str) -> bool {
+        let teams = self.teams_of(&format!("target/{target}"));
+        let has_role = |team: &TeamAccess| matches_any(&team.break_glass_roles, role);
+        let is_own = |team: &TeamAccess| includes_name(&team.owner, owner);
+        teams.iter().any(has_role)
+            && teams.iter().any(is_own)
+            && !teams.iter().any(|team| is_own(team) && has_role(team))
     }
 
     pub(crate) fn teams_at_store(&self, store: &StoreName) -> Cow<'_, [TeamAccess]> {

@@ -23,6 +23,10 @@ use crate::{
         grant::{Grant, GrantEnd, GrantStage},
     },
     refusal::Code,
+    resource::{
+        notification::ResourceSelector,
+        teams::{SetTeams, TeamAccess},
+    },
     time::{Span, Time},
 };
 
@@ -142,6 +146,46 @@ fn a_finding_says_that_access_has_ended_only_once_its_login_is_refused() {
         let texts = findings(&machine, Kind::BreakglassUsed);
         assert_eq!(texts.iter().any(|text| text.contains("has ended")), step == Step::Remove, "{texts:?}");
         perform(&mut machine, &[step]);
+    }
+}
+
+#[test]
+fn the_findings_of_a_grant_leave_out_the_teams_that_lack_its_role() {
+    // The role of the grant is `reader`, and `payments` has a credential at the target.
+    let cases = [
+        (vec![], vec!["payments"]),
+        (vec![("payments", "other"), ("billing", "read*")], vec!["billing"]),
+        (vec![("payments", "*"), ("billing", "other")], vec!["payments"]),
+        (vec![("payments", "other"), ("billing", "other")], vec!["billing", "payments"]),
+        (vec![("billing", "reader")], vec!["billing", "payments"]),
+    ];
+    for (teams, expected) in cases {
+        let mut machine = Machine::alternating();
+        machine.ok(RaiseLevel { to: Level::SIXTH });
+        let team = |&(owner, role): &(&str, &str)| TeamAccess {
+            break_glass_roles: vec![role.to_owned()],
+            ..TeamAccess::of_owner(owner)
+        };
+        machine.ok(SetTeams { resource: "target/db".into(), teams: teams.iter().map(team).collect() });
+        let assert_recipients = |machine: &Machine, kind: Kind| {
+            let search = |owners: Vec<String>| {
+                let selector = ResourceSelector { owners, ..Default::default() };
+                machine.state.findings_of_kinds([kind], &selector, machine.now, &Default::default())
+            };
+            assert_eq!(search(Vec::new())[0].owners, expected, "{kind} {teams:?}");
+            for owner in ["billing", "payments"] {
+                let is_notified = !search(vec![owner.to_owned()]).is_empty();
+                assert_eq!(is_notified, expected.contains(&owner), "{kind} {owner} {teams:?}");
+            }
+        };
+        machine.ok(request());
+        assert_recipients(&machine, Kind::GrantWaiting);
+        machine.ok_by("bob", ApproveGrant { id: ID });
+        assert_recipients(&machine, Kind::BreakglassUsed);
+        perform(&mut machine, &ACTIVATION);
+        machine.ok(end());
+        perform(&mut machine, &TEARDOWN);
+        assert_recipients(&machine, Kind::GrantUnreviewed);
     }
 }
 

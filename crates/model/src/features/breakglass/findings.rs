@@ -16,7 +16,7 @@ impl<'a> FindingSearch<'a> {
         if grant.stage != GrantStage::Requested {
             return None;
         }
-        let owners = self.selected_owners_at(&grant.target)?;
+        let owners = self.selected_owners_of_grant(grant)?;
         let Grant { id, target, role, .. } = grant;
         let (period, reason) = (self.describe_period(grant), describe_reason(grant));
         let (requester, role) = (sanitize_line(&grant.requester), sanitize_line(role));
@@ -41,8 +41,9 @@ impl<'a> FindingSearch<'a> {
         if grant.lease.is_some() || lacks_decision {
             return Vec::new();
         }
-        let Some(mut owners) = self.selected_owners_at(&grant.target) else { return Vec::new() };
-        owners.extend(self.state.consumer_owners_at(&grant.target));
+        let Some(mut owners) = self.selected_owners_of_grant(grant) else { return Vec::new() };
+        let consumer_owners = self.state.consumer_owners_at(&grant.target);
+        owners.extend(consumer_owners.into_iter().filter(|owner| self.concerns_owner(grant, owner)));
         let (id, requester, target) = (grant.id, sanitize_line(&grant.requester), &grant.target);
         let reason = describe_reason(grant);
         let role = sanitize_line(&grant.role);
@@ -92,7 +93,7 @@ impl<'a> FindingSearch<'a> {
         if !grant.without_approver {
             return None;
         }
-        let owners = self.selected_owners_at(&grant.target)?;
+        let owners = self.selected_owners_of_grant(grant)?;
         let Grant { id, target, duration, .. } = grant;
         let [requester, role] = [&grant.requester, &grant.role].map(|text| sanitize_line(text));
         let unreviewed = self.state.unreviewed_without_approver(&grant.requester);
@@ -128,13 +129,13 @@ impl<'a> FindingSearch<'a> {
         if !is_active_breakglass {
             return None;
         }
-        let owners = self.selected_owners_at(&grant.target)?;
+        let owners = self.selected_owners_of_grant(grant)?;
         let reports_grant = |notification: &&Notification| {
             let settings = &notification.settings;
             let selects_event = settings.events.is_empty() || settings.events.contains(&Kind::BreakglassUsed);
             let selects_target = || {
                 FindingSearch { selector: &settings.selector, ..self }
-                    .selected_owners_at(&grant.target)
+                    .selected_owners_of_grant(grant)
                     .is_some()
             };
             // No channel can opt out of the finding about a grant without an approver.
@@ -201,7 +202,7 @@ impl<'a> FindingSearch<'a> {
         if actual_kind != kind {
             return None;
         }
-        let owners = self.selected_owners_at(&grant.target)?;
+        let owners = self.selected_owners_of_grant(grant)?;
         let (id, requester) = (grant.id, sanitize_line(&grant.requester));
         let mut text = format!(
             "The emergency access of `{requester}` to `{}` (grant {id}) has ended, and nobody has reviewed \

@@ -9,10 +9,7 @@ use crate::{
         attempt::UnfinishedStep,
         grant::{AccessBaseline, AccessChange, AccessComparison, GrantObservation, ValueTest},
     },
-    resource::{
-        credential::{Strategy, VersionState},
-        teams::{SetTeams, TeamAccess},
-    },
+    resource::credential::{Strategy, VersionState},
 };
 
 fn observe(machine: &mut Machine, step: Step, observation: GrantObservation) {
