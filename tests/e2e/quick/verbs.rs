@@ -99,3 +99,16 @@ async fn leases_tasks_jobs_findings_and_contexts_are_shown_and_deleted() {
     run("context delete dev --yes");
     assert_eq!(run("context list"), Value::Array(Vec::new()));
 }
+
+#[tokio::test]
+async fn a_review_that_names_another_owner_warns_that_the_identity_keeps_its_own() {
+    let stage = DemoStage::with_credential(Setup::default()).await;
+    let review =
+        "identity review orders-service --next 2090-01-01 --permissions a --usage b --expiry c --last-used d";
+    for (owner, is_other) in [("Team-Orders", false), ("team-billing", true)] {
+        let output = stage.cluster.cli(review.split(' ').chain(["--owner", owner]));
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{stderr}");
+        assert_eq!(stderr.contains("`team-orders`"), is_other, "{stderr}");
+    }
+}

@@ -6,17 +6,18 @@ mod reach;
 use std::path::PathBuf;
 
 use api::v1::{
-    LockIdentityRequest, RecordDepartureRequest, ReviewIdentityRequest, SetRiskRequest,
-    UnlockIdentityRequest, resource::Kind as Wire,
+    GetResourceRequest, LockIdentityRequest, RecordDepartureRequest, ResourceKind, ReviewIdentityRequest,
+    SetRiskRequest, UnlockIdentityRequest, resource::Kind as Wire,
 };
 use clap::Subcommand;
 use document::{Date, RevocationResult, Span, kind::Kind};
+use model::resource::teams::is_same_name;
 
 use super::{non_empty, resource};
 use crate::{
     app::App,
     confirm::confirm,
-    exit::{CommandResult, ExitKind},
+    exit::{CommandError, CommandResult, ExitKind},
     query,
 };
 
@@ -177,22 +178,7 @@ pub async fn run(app: &App, verb: IdentityCommand) -> CommandResult {
             app.client()?.unlock_identity(request).await?;
             app.output.print_note(&format!("identity `{name}` is unlocked; its credentials get new values"));
         }
-        IdentityCommand::Review(args) => {
-            let ReviewIdentityArgs { name, permissions, usage, expiry, owner, last_used, next } = args;
-            let request = ReviewIdentityRequest {
-                name: name.clone(),
-                may: permissions,
-                when: usage,
-                ends: expiry,
-                owner,
-                used: last_used,
-                next_ms: next.0,
-            };
-            app.client()?.review_identity(request).await?;
-            app.output.print_note(&format!(
-                "identity `{name}` is reviewed; update `reviewBy` in its YAML file too"
-            ));
-        }
+        IdentityCommand::Review(args) => run_review(app, args).await?,
         IdentityCommand::Risk { name, risk, reason } => {
             let request = SetRiskRequest { name: name.clone(), risk: risk.clone(), reason };
             app.client()?.set_risk(request).await?;
@@ -200,6 +186,35 @@ pub async fn run(app: &App, verb: IdentityCommand) -> CommandResult {
         }
     }
     Ok(ExitKind::Done)
+}
+
+async fn run_review(app: &App, args: ReviewIdentityArgs) -> Result<(), CommandError> {
+    let ReviewIdentityArgs { name, permissions, usage, expiry, owner, last_used, next } = args;
+    let request = ReviewIdentityRequest {
+        name: name.clone(),
+        may: permissions,
+        when: usage,
+        ends: expiry,
+        owner: owner.clone(),
+        used: last_used,
+        next_ms: next.0,
+    };
+    let client = app.client()?;
+    client.review_identity(request).await?;
+    app.output.print_note(&format!("identity `{name}` is reviewed; update `reviewBy` in its YAML file too"));
+    // The review is recorded, so a failure to read the identity must not fail the command.
+    let request = GetResourceRequest { kind: ResourceKind::Identity.into(), name };
+    let stored = client.resource(request).await.ok().and_then(|response| response.resource?.kind);
+    if let Some(Wire::Identity(identity)) = stored
+        && !is_same_name(&identity.owner, &owner)
+    {
+        app.output.print_note(&format!(
+            "warning: the review names `{owner}`, but the identity still belongs to `{}`; to move it, \
+             change `owner` in its YAML file",
+            identity.owner
+        ));
+    }
+    Ok(())
 }
 
 pub async fn run_owner(app: &App, verb: OwnerCommand) -> CommandResult {
