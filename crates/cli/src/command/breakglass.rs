@@ -1,5 +1,8 @@
 //! `revolve breakglass`: requests, approves and reviews emergency access.
 
+#[cfg(test)]
+mod tests;
+
 use api::v1::{GetClusterRequest, RequestGrantRequest};
 use clap::{Args, Subcommand};
 use document::{Date, Grant, GrantReference, Login, Span};
@@ -139,12 +142,21 @@ pub(super) async fn wait_for_login(
         let grant = client.get_grant(GetGrantRequest { id: id.to_owned() }).await?.grant;
         Ok(match grant {
             Some(grant) if matches!(grant.stage.as_str(), "prepare" | "install" | "uncertain") => {
-                PollStatus::Pending(format!("{id}: its login is being made"))
+                PollStatus::Pending(describe_login_wait(id, &grant.failure))
             }
             Some(_) | None => PollStatus::Done(()),
         })
     })
     .await
+}
+
+/// `failure` is that of the last attempt, or empty.
+fn describe_login_wait(id: &str, failure: &str) -> String {
+    if failure.is_empty() {
+        format!("{id}: its login is being created")
+    } else {
+        format!("{id}: its login could not be created yet: {failure}")
+    }
 }
 
 pub async fn run(app: &App, verb: BreakglassCommand) -> CommandResult {
