@@ -63,7 +63,7 @@ func NewClient(options Options) (*Client, error) {
 	if options.ClientCertFile != "" {
 		certificate = &clientCertificate{file: options.ClientCertFile, keyFile: options.ClientKeyFile}
 	}
-	tlsConfig, err := options.tlsConfig(certificate)
+	tlsConfig, err := newTLSConfig(certificate)
 	if err != nil {
 		return nil, err
 	}
@@ -78,6 +78,13 @@ func NewClient(options Options) (*Client, error) {
 	// Nodes never redirect, and following a redirect could send a secret elsewhere.
 	refuseRedirect := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 	client := &http.Client{Transport: transport, CheckRedirect: refuseRedirect}
+	if options.CACertFile != "" {
+		reloading := &caFileTransport{file: options.CACertFile, current: transport}
+		if _, err := reloading.reload(); err != nil {
+			return nil, err
+		}
+		client.Transport = reloading
+	}
 	return &Client{options: &options, http: client, certificate: certificate}, nil
 }
 

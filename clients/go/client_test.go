@@ -1,10 +1,14 @@
 package revolve
 
 import (
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/x509"
 	"encoding/json"
 	"encoding/pem"
 	"fmt"
 	"log/slog"
+	"math/big"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
@@ -84,6 +88,25 @@ func TestTheServerNeedsATrustedCertificate(t *testing.T) {
 	expect(t, ErrorCode(err), CodeTLS)
 	options.CACertFile = writeFile(t, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}))
 	must(must(NewClient(options)).Secret(t.Context(), "db"))
+}
+
+func TestAReplacedCAFileTakesEffect(t *testing.T) {
+	server := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "{}") }))
+	defer server.Close()
+	encode := func(der []byte) []byte { return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}) }
+	key, template := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)), &x509.Certificate{SerialNumber: big.NewInt(1)}
+	other := encode(must(x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)))
+	file := writeFile(t, other)
+	client := must(NewClient(Options{Addresses: []string{server.URL}, CACertFile: file}))
+	for _, step := range []struct {
+		content []byte
+		code    string
+	}{{other, CodeTLS}, {encode(server.Certificate().Raw), ""}, {nil, ""}, {other, CodeTLS}} {
+		expect(t, os.WriteFile(file, step.content, 0o600), nil)
+		_, err := client.Secret(t.Context(), "db")
+		expect(t, ErrorCode(err), step.code)
+		expect(t, err == nil, step.code == "")
+	}
 }
 
 func TestAChangeWithAnUnknownOutcomeIsNotRepeated(t *testing.T) {

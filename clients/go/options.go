@@ -3,7 +3,6 @@ package revolve
 import (
 	"cmp"
 	"crypto/tls"
-	"crypto/x509"
 	"encoding/binary"
 	"fmt"
 	"log/slog"
@@ -30,7 +29,8 @@ type Options struct {
 	Token string `json:"-"`
 	// TokenFile holds the token, and is read again for each request (REVOLVE_TOKEN_FILE).
 	TokenFile string
-	// CACertFile holds the cluster's CA certificate (REVOLVE_CACERT). The default is the system's trust store.
+	// CACertFile holds the cluster's CA certificate, and is read again for each request (REVOLVE_CACERT).
+	// The default is the system's trust store.
 	CACertFile string
 	// ClientCertFile holds the client certificate, and is read again for each connection (REVOLVE_CLIENT_CERT).
 	// A client that follows the feed renews it.
@@ -92,18 +92,8 @@ func (o Options) readToken(last string) (string, error) {
 	return token, nil
 }
 
-func (o Options) tlsConfig(certificate *clientCertificate) (*tls.Config, error) {
+func newTLSConfig(certificate *clientCertificate) (*tls.Config, error) {
 	config := &tls.Config{MinVersion: tls.VersionTLS12}
-	if o.CACertFile != "" {
-		pem, err := os.ReadFile(o.CACertFile)
-		if err != nil {
-			return nil, invalidOptions("check REVOLVE_CACERT", "failed to read the CA certificate: %v", err)
-		}
-		config.RootCAs = x509.NewCertPool()
-		if !config.RootCAs.AppendCertsFromPEM(pem) {
-			return nil, invalidOptions("check REVOLVE_CACERT", "`%s` holds no PEM certificate", o.CACertFile)
-		}
-	}
 	if certificate == nil {
 		return config, nil
 	}
