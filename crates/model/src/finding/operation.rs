@@ -376,7 +376,7 @@ impl<'a> FindingSearch<'a> {
                 "The login of {} cannot be removed from `{target}`, {}. Revolve keeps trying, so you only need to \
                  fix the cause.{}",
                 describe_grant(id),
-                if grant.refused_at.is_some() { "although its access has ended" } else { "and may still work" },
+                if grant.proven_refused_at().is_some() { "although its access has ended" } else { "and may still work" },
                 quote(
                     "The last error was",
                     &super::sanitize_line_up_to(&failure.message.describe(), caps::TEXT_BYTES)
@@ -384,7 +384,7 @@ impl<'a> FindingSearch<'a> {
             );
             let next_step = format!("revolve target check {target}");
             let finding = Finding::new(Kind::GrantStuck, format!("grant/{id}"), *since, text, next_step);
-            Some(self.with_grant_failure_cause(grant, finding.with_owners(self.selected_owners_at(target)?)))
+            Some(self.with_grant_failure_cause(grant, finding.with_owners(self.selected_owners_of_grant(grant)?)))
         })
     }
 

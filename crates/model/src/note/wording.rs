@@ -262,8 +262,8 @@ pub(super) const WORDING: &[(NoteCode, &str)] = &[
     ),
     (
         NoteCode::PersonLeft,
-        "`{person}` has left, and Revolve has ended any personal or team tokens and break-glass grants that they had \
-         (tokens: {tokens}, grants: {ended_grants}). Check what other access they had.",
+        "`{person}` has left, so Revolve has revoked their personal or team tokens and begun to end their \
+         break-glass grants (tokens: {tokens}, grants: {ended_grants}). Check what other access they had.",
     ),
     (
         NoteCode::TokensKept,
