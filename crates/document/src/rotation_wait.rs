@@ -124,6 +124,8 @@ pub(crate) struct StateFacts<'a> {
     overlap: Option<(WaitCode, &'static str)>,
     /// See [`State::lost_instances_of`].
     lost_instances: Vec<String>,
+    /// See [`State::consumers_with_unnamed_replicas`].
+    with_unnamed_replicas: Vec<String>,
 }
 
 impl<'a> StateFacts<'a> {
@@ -147,6 +149,11 @@ impl<'a> StateFacts<'a> {
             never_connected: absent.map(|consumer| consumer.name.to_string()).collect(),
             overlap: has_overlap.then(|| overlap_reason(state, rotation)),
             lost_instances: if has_overlap { state.lost_instances_of(rotation) } else { Vec::new() },
+            with_unnamed_replicas: if has_overlap {
+                state.consumers_with_unnamed_replicas(rotation)
+            } else {
+                Vec::new()
+            },
         }
     }
 }
@@ -160,7 +167,9 @@ pub(crate) fn decide_waits(rotation: &v1::Rotation, facts: &StateFacts<'_>) -> V
     } else {
         consumer_waits(rotation, facts)
     };
-    let overlap = if waits.is_empty() { facts.overlap } else { None };
+    // With unnamed replicas, the outstanding acknowledgements will not end the overlap.
+    let overlap =
+        if waits.is_empty() || !facts.with_unnamed_replicas.is_empty() { facts.overlap } else { None };
     if !rotation.waiting_for_delivery.is_empty() {
         let problem = &rotation.waiting_for_delivery;
         waits.push(detailed_wait(WaitCode::TrialDelivery, &format!("a trial delivery ({problem})"), problem));
@@ -197,18 +206,24 @@ pub(crate) fn decide_waits(rotation: &v1::Rotation, facts: &StateFacts<'_>) -> V
     if let Some((code, text)) = overlap
         && waits.iter().all(|wait| wait.code != code.as_str())
     {
-        waits.push(overlap_wait(code, text, &facts.lost_instances));
+        waits.push(overlap_wait(code, text, facts));
     }
     waits
 }
 
-fn overlap_wait(code: WaitCode, text: &str, lost_instances: &[String]) -> v1::RotationWait {
-    if lost_instances.is_empty() {
-        return new_wait(code, text);
+fn overlap_wait(code: WaitCode, text: &str, facts: &StateFacts<'_>) -> v1::RotationWait {
+    let (instances, names) = (facts.lost_instances.clone(), facts.with_unnamed_replicas.clone());
+    let mut parts = vec![text.to_owned()];
+    if !instances.is_empty() {
+        parts.push(format!("(disconnected, and may still use the old login: {})", instances.join(", ")));
     }
-    let text =
-        format!("{text} (disconnected, and may still use the old login: {})", lost_instances.join(", "));
-    v1::RotationWait { instances: lost_instances.to_vec(), ..new_wait(code, &text) }
+    if !names.is_empty() {
+        let consumers = names.join(", ");
+        parts.push(format!(
+            "(several replicas of {consumers} send no instance name: give each replica a name)"
+        ));
+    }
+    v1::RotationWait { names, instances, ..new_wait(code, &parts.join(" ")) }
 }
 
 fn overlap_reason(state: &State, rotation: &Rotation) -> (WaitCode, &'static str) {

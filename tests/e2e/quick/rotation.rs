@@ -5,6 +5,7 @@ use harness::Setup;
 use harness::stage::demo::DemoStage;
 use harness::stage::{Consumer, describe_rotation};
 use revolve_client::v1::EventKind::{CredentialRevoked, CredentialRotated};
+use revolve_client::{ReceiptStage, SubscribeOptions, Update, v1};
 
 #[tokio::test]
 async fn old_value_works_until_the_consumer_switches_then_is_refused() {
@@ -34,6 +35,40 @@ async fn old_value_works_until_the_consumer_switches_then_is_refused() {
         [(CredentialRotated, 1), (CredentialRotated, 2), (CredentialRevoked, 1)]
     );
     stage.assert_nodes_agree().await;
+}
+
+#[tokio::test]
+async fn one_of_two_unnamed_replicas_does_not_end_the_overlap() {
+    let stage = DemoStage::with_credential(Setup::default()).await;
+    let billing = stage.consumer("billing").await;
+    let old = stage.secret().await;
+    let mut replicas = [(); 2].map(|()| billing.subscribe(SubscribeOptions::default()));
+    for replica in &mut replicas {
+        while !matches!(replica.next().await.unwrap(), Update::CaughtUp { .. }) {}
+    }
+
+    let id = stage.trigger().await;
+    let asks_for_names = |rotation: &v1::Rotation| {
+        rotation
+            .waits
+            .iter()
+            .any(|it| it.code == "full-overlap" && it.text.contains("give each replica a name"))
+    };
+    stage.wait_for_rotation_state(&id, "the replicas are noticed", asks_for_names).await;
+    let revision = loop {
+        if let Update::Event(event) = replicas[0].next().await.unwrap() {
+            break event.revision;
+        }
+    };
+    replicas[0].acknowledge(ReceiptStage::Enforced, [revision..=revision]).await.unwrap();
+    let waiting = stage.wait_for_rotation_state(&id, "acknowledged", |it| it.waiting_for.is_empty()).await;
+    assert!(waiting.stage == "drain" && asks_for_names(&waiting), "{}", describe_rotation(&waiting));
+    assert!(stage.log_in(&old).await.is_some(), "the other replica still needs the old login");
+
+    // A second stream that closes this soon may have been left behind by a reconnect.
+    let [_first, second] = replicas;
+    drop(second);
+    stage.wait_until_settled(&id).await;
 }
 
 #[tokio::test]

@@ -247,9 +247,16 @@ fn is_in_overlap(rotation: &v1::Rotation) -> bool {
 fn describe_overlap(rotation: &v1::Rotation) -> String {
     let v1::Rotation { credential: name, from_version: old, to_version: new, .. } = rotation;
     let deadline = format_utc(Time(rotation.drain_until_ms));
-    let sentence = format!(
+    let mut sentence = format!(
         "`{name}` now uses version {new}, and version {old} keeps working during the overlap, whose deadline is {deadline}."
     );
+    let unnamed = consumers_with_unnamed_replicas(rotation).join(", ");
+    if !unnamed.is_empty() {
+        sentence = format!(
+            "{sentence} Several replicas of {unnamed} send no instance name, so Revolve cannot tell when all have \
+             switched. Give each replica a name."
+        );
+    }
     let lost = lost_instances(rotation).join(", ");
     if lost.is_empty() {
         return sentence;
@@ -264,6 +271,11 @@ fn describe_overlap(rotation: &v1::Rotation) -> String {
 fn lost_instances(rotation: &v1::Rotation) -> Vec<String> {
     let waits = rotation.waits.iter().filter(|wait| wait.code == WaitCode::FullOverlap.as_str());
     waits.flat_map(|wait| wait.instances.iter().cloned()).collect()
+}
+
+fn consumers_with_unnamed_replicas(rotation: &v1::Rotation) -> Vec<String> {
+    let waits = rotation.waits.iter().filter(|wait| wait.code == WaitCode::FullOverlap.as_str());
+    waits.flat_map(|wait| wait.names.iter().cloned()).collect()
 }
 
 fn is_key_rotation(rotation: &v1::Rotation) -> bool {
@@ -297,6 +309,7 @@ async fn is_overlap_long(client: &Client, rotation: &v1::Rotation) -> Result<boo
         });
     Ok(!has_required_consumer
         || !lost_instances(rotation).is_empty()
+        || !consumers_with_unnamed_replicas(rotation).is_empty()
         || !rotation.used_by.is_empty()
         || overlap_min_ms.is_some_and(|min| min > WATCH_MS))
 }

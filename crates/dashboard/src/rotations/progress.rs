@@ -258,10 +258,10 @@ fn render_wait(request: &PageRequest, rotation: &Rotation, wait: &RotationWait) 
         Some(WaitCode::OverlapAfterAbort) => html! {
             "The previous version is published again. Gates and the readers of a store may get the full overlap to switch back."
         },
-        Some(WaitCode::FullOverlap) if wait.instances.is_empty() => html! {
+        Some(WaitCode::FullOverlap) if wait.instances.is_empty() && wait.names.is_empty() => html! {
             "The new version is published. No required consumer can confirm the switch, so the full overlap applies."
         },
-        Some(WaitCode::MinimumOverlap) if wait.instances.is_empty() => html! {
+        Some(WaitCode::MinimumOverlap) if wait.instances.is_empty() && wait.names.is_empty() => html! {
             "Every required consumer has acknowledged the switch."
             @if rotation.used_by.is_empty() { " The old version is revoked after the minimum overlap." }
         },

@@ -15,6 +15,7 @@ mod replay;
 pub mod rollout;
 pub mod silence;
 pub mod turn;
+pub mod unnamed_streams;
 
 use crate::table::group::owned_tables;
 

@@ -349,6 +349,7 @@ note_codes! {
     // Any number of notes. The sentence is their separator.
     Alternatives " or ",
 
-    // Follows the note with which an overlap ends.
+    // These follow the note with which an overlap ends.
     InstancesLost "it is unknown whether these disconnected instances have switched: {instances}",
+    ReplicasUnnamed "it is unknown whether all replicas of {consumers} have switched, because several send no instance name: give each replica a name",
 }

@@ -24,6 +24,7 @@ use crate::{
         lost_instance::LostInstance,
         silence::SilencePolicy,
         turn::Turn,
+        unnamed_streams::UnnamedStreams,
     },
     hooks::{self, CoreEvent},
     level::Level,
@@ -107,6 +108,9 @@ pub struct Consumer {
     /// The instances that have expired without reporting a shutdown, by name. Bounded.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub(crate) lost_instances: BTreeMap<String, LostInstance>,
+    /// Its open feed streams that have no instance name.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub(crate) unnamed_streams: UnnamedStreams,
 }
 
 impl Row for Consumer {
@@ -267,6 +271,7 @@ impl PutConsumer {
             delivery_reports: BTreeMap::new(),
             widened_at: 0,
             lost_instances: BTreeMap::new(),
+            unnamed_streams: UnnamedStreams::default(),
         }
     }
 

@@ -3,6 +3,7 @@
 mod membership;
 mod new_login;
 mod replica_session;
+mod unnamed_streams;
 
 use super::{
     Machine,
@@ -118,7 +119,10 @@ impl Rollout {
 
     fn confirm(&mut self, instances: &[&str], is_open: bool) {
         let connections = instances.iter().map(|it| ((*it).to_owned(), STREAM, is_open)).collect();
-        self.machine.ok(ConfirmConnections { connections: [(name("edge"), connections)].into() });
+        self.machine.ok(ConfirmConnections {
+            connections: [(name("edge"), connections)].into(),
+            ..Default::default()
+        });
     }
 
     fn outlast_ttl(&mut self, connected: &[&str]) {

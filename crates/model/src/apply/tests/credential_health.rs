@@ -94,7 +94,7 @@ const CASES: &[(Health, Change)] = &[
     (Health::ConsumerFailing, |machine| {
         run_instance(machine, 1, InstanceState::Serving);
         let closed = [("a".to_owned(), STREAM, false)].into_iter().collect();
-        machine.ok(ConfirmConnections { connections: [(name("edge"), closed)].into() });
+        machine.ok(ConfirmConnections { connections: [(name("edge"), closed)].into(), ..Default::default() });
     }),
     (Health::NotConnected, |machine| {
         run_instance(machine, 1, InstanceState::Serving);

@@ -116,8 +116,11 @@ fn rows_and_commands_of_level_6_keep_their_numbers_and_fields() {
     let report = StateReport { sequence: 3, state: S::Down, wants_restart: true };
     let commands: [Command; 5] = [
         ConnectInstance { reader, connection: C::Stream(4), program: 5, replays_feed: true }.into(),
-        ConfirmConnections { connections: [(consumer(), vec![(instance(), C::Polling, true)])].into() }
-            .into(),
+        ConfirmConnections {
+            connections: [(consumer(), vec![(instance(), C::Polling, true)])].into(),
+            ..Default::default()
+        }
+        .into(),
         ReportInstanceState {
             consumer: consumer(),
             instance: instance(),

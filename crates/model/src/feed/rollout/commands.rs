@@ -12,6 +12,7 @@ use crate::{
     feed::{
         budget::{InstanceConnection, InstanceState, InstanceStatus, SHORT_RUN, StateReport, ValueCondition},
         instance::{InstanceKey, ReportInstance, RunningInstance, check_instance_name},
+        unnamed_streams::UnnamedStreamReport,
     },
     hooks::{self, CoreEvent},
     level::Level,
@@ -20,6 +21,7 @@ use crate::{
     process::rotation::RotationCause,
     refusal::{Code, Refusal},
     resource::credential::Version,
+    stored,
     time::Time,
 };
 
@@ -39,6 +41,8 @@ pub struct ConnectInstance {
 pub struct ConfirmConnections {
     /// Each instance with its connection, and whether that is still open.
     pub connections: BTreeMap<ConsumerName, Vec<(String, InstanceConnection, bool)>>,
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub unnamed_streams: Vec<UnnamedStreamReport>,
 }
 
 /// An instance reports its state, and may ask to restart.
@@ -129,6 +133,12 @@ impl Apply for ConfirmConnections {
                     }
                 }
             });
+        }
+        for report in &self.unnamed_streams {
+            state.record_unnamed_streams(report);
+        }
+        if !self.unnamed_streams.is_empty() {
+            hooks::announce(state, CoreEvent::ConsumerProgressed);
         }
         Ok(CommandEffect::Changed)
     }

@@ -6,8 +6,8 @@
 //! - From level 2 on, it normally runs its full length if there is no required consumer. The next rotation may take
 //!   over such an overlap, and then retires the old version first. From level 5 on, the overlap of an abort also runs
 //!   its full length if a gate or a store's reader may be using the aborted version without having acknowledged it.
-//! - From level 6 on, it also runs its full length while [a lost instance](crate::feed::lost_instance) may use the old
-//!   version, unless that version is exposed.
+//! - From level 6 on, it also runs its full length while [a lost instance](crate::feed::lost_instance) or
+//!   [an unnamed replica](crate::feed::unnamed_streams) may use the old version, unless that version is exposed.
 //! - If it expires with a consumer missing or the old version in use, the policy decides: retire, hold or abort.
 //! - `retire` becomes `hold` if the rollout has halted, or if the first use of the new version is still awaited.
 //! - `abort` becomes `hold` if the rotation was already aborted, or if the old version cannot be served.
@@ -78,9 +78,23 @@ impl State {
         Note::list([note!(AllAcknowledged)].into_iter().chain(rotation.acknowledgement_notes()))
     }
 
-    fn add_lost_instances(&self, rotation: &Rotation, note: Note) -> Note {
-        let lost = self.lost_instances_of(rotation);
-        if lost.is_empty() { note } else { Note::list([note, note!(InstancesLost, lost.join(", "))]) }
+    /// A note for each kind of replica that may use the old version although its consumer has acknowledged.
+    fn unknown_replica_notes(&self, rotation: &Rotation) -> Vec<Note> {
+        let (lost, unnamed) =
+            (self.lost_instances_of(rotation), self.consumers_with_unnamed_replicas(rotation));
+        let mut notes = Vec::new();
+        if !lost.is_empty() {
+            notes.push(note!(InstancesLost, lost.join(", ")));
+        }
+        if !unnamed.is_empty() {
+            notes.push(note!(ReplicasUnnamed, unnamed.join(", ")));
+        }
+        notes
+    }
+
+    fn add_unknown_replicas(&self, rotation: &Rotation, note: Note) -> Note {
+        let unknown = self.unknown_replica_notes(rotation);
+        if unknown.is_empty() { note } else { Note::list([note].into_iter().chain(unknown)) }
     }
 
     /// What happens at `overlapMax`. The declared action becomes `Hold` where it could lock applications out, or would
@@ -164,7 +178,7 @@ impl State {
             (false, false, _) => return self.continue_overlap(id),
             (_, _, action) => end_of_overlap(rotation, action, &missing),
         };
-        let note = self.add_lost_instances(rotation, note);
+        let note = self.add_unknown_replicas(rotation, note);
         let before = self.content_digest();
         let mut rotation = rotation.clone();
         let Ok((next, completed)) =
@@ -240,7 +254,7 @@ impl State {
         else {
             return;
         };
-        let note = self.add_lost_instances(&rotation, self.all_acknowledged_note(&rotation));
+        let note = self.add_unknown_replicas(&rotation, self.all_acknowledged_note(&rotation));
         self.add_history_entry(&mut rotation, note);
         (rotation.is_acknowledged, rotation.held_until) = (true, None);
         if rotation.watch.is_active {
@@ -264,12 +278,12 @@ impl State {
     }
 
     /// Whether no acknowledgement can end the overlap early. After a store was repaired, a consumer that has acknowledged
-    /// may have read the old value again. A lost instance may use it without being able to acknowledge.
+    /// may have read the old value again. A lost instance or an unnamed replica may use it without being awaited.
     #[must_use]
     pub fn is_timed_overlap(&self, rotation: &Rotation) -> bool {
         let has_unseen_users = || {
             rotation.readers.store_repairs > 0
-                || (!rotation.replaces_exposed_value() && !self.lost_instances_of(rotation).is_empty())
+                || (!rotation.replaces_exposed_value() && !self.unknown_replica_notes(rotation).is_empty())
         };
         self.runs_full_overlap(rotation)
             || (rotation.drain_until.is_some()

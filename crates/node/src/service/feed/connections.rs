@@ -29,6 +29,8 @@ const MAX_PER_COMMAND: usize = 2_000;
 pub(crate) struct InstanceConnections {
     by_id: Mutex<BTreeMap<u64, TrackedConnection>>,
     closed: Notify,
+    /// The number of open streams without an instance name, for each consumer that has any.
+    unnamed: Mutex<BTreeMap<ConsumerName, usize>>,
 }
 
 #[derive(Clone)]
@@ -46,7 +48,18 @@ pub(super) struct ConnectionGuard<'a> {
     id: u64,
 }
 
+/// The stream counts as open until this is dropped.
+pub(super) struct UnnamedStreamGuard<'a> {
+    connections: &'a InstanceConnections,
+    consumer: ConsumerName,
+}
+
 impl InstanceConnections {
+    pub(super) fn track_unnamed(&self, consumer: ConsumerName) -> UnnamedStreamGuard<'_> {
+        *self.lock_unnamed().entry(consumer.clone()).or_default() += 1;
+        UnnamedStreamGuard { connections: self, consumer }
+    }
+
     pub(super) fn track(
         &self,
         reader: &ReportInstance,
@@ -65,8 +78,9 @@ impl InstanceConnections {
                 () = sleep(CHECK_INTERVAL) => {}
             }
             let due = self.due(&consensus.local(), consensus.now());
-            for batch in due.chunks(MAX_PER_COMMAND) {
-                let command = confirmation_of(batch);
+            let mut commands = Vec::from_iter(due.chunks(MAX_PER_COMMAND).map(confirmation_of));
+            commands.extend(self.unnamed_confirmation(consensus));
+            for command in commands {
                 // After a failure the connections stay due, so the next round retries them.
                 match consensus.propose(consensus.view().node.to_string().into(), command.into()).await {
                     Ok(Ok(_)) => {}
@@ -79,6 +93,15 @@ impl InstanceConnections {
                 }
             }
         }
+    }
+
+    fn unnamed_confirmation(&self, consensus: &dyn Consensus) -> Option<ConfirmConnections> {
+        let open = self.lock_unnamed().clone();
+        let mut unnamed_streams =
+            consensus.local().due_unnamed_stream_reports(consensus.view().node, &open, consensus.now());
+        // The others stay due for the next round.
+        unnamed_streams.truncate(MAX_PER_COMMAND);
+        (!unnamed_streams.is_empty()).then(|| ConfirmConnections { unnamed_streams, ..Default::default() })
     }
 
     /// Returns the connections to report, and forgets the closed ones that the state no longer has.
@@ -120,6 +143,19 @@ impl InstanceConnections {
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, TrackedConnection>> {
         self.by_id.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn lock_unnamed(&self) -> MutexGuard<'_, BTreeMap<ConsumerName, usize>> {
+        self.unnamed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for UnnamedStreamGuard<'_> {
+    fn drop(&mut self) {
+        let mut open = self.connections.lock_unnamed();
+        if let Some(count) = open.remove(&self.consumer).filter(|count| *count > 1) {
+            open.insert(self.consumer.clone(), count - 1);
+        }
     }
 }
 

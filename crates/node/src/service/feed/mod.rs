@@ -190,6 +190,11 @@ impl FeedHandler {
             ms => Duration::from_millis(ms).clamp(HEARTBEAT_MIN, HEARTBEAT_MAX),
         };
         stream::open_stream(call, |call, sender| async move {
+            let _unnamed = if let (FeedView::Own(consumer), None) = (&view, &connect) {
+                Some(call.context.connections.track_unnamed(consumer.clone()))
+            } else {
+                None
+            };
             let events = watch::stream_feed(
                 Arc::clone(&call),
                 view.clone(),

@@ -31,7 +31,10 @@ impl Move {
             command::{
                 ConfirmConnections, ConnectInstance, ForgetInstances, ReportInstance, ReportInstanceState,
             },
-            feed::budget::{InstanceConnection, InstanceState as S, StateReport},
+            feed::{
+                budget::{InstanceConnection, InstanceState as S, StateReport},
+                unnamed_streams::UnnamedStreamReport,
+            },
         };
         let connection = InstanceConnection::Stream(1);
         let Some(((consumer, instance), row)) = state.instances().iter().nth(usize::from(self.b % 2)) else {
@@ -42,8 +45,15 @@ impl Move {
         let (consumer, instance, flag) = (consumer.clone(), instance.clone(), self.c > 127);
         match self.c % 4 {
             0 => ForgetInstances { consumer, reason: "gone".into() }.into(),
-            1 => ConfirmConnections { connections: [(consumer, vec![(instance, connection, flag)])].into() }
-                .into(),
+            1 => ConfirmConnections {
+                unnamed_streams: vec![UnnamedStreamReport {
+                    consumer: consumer.clone(),
+                    node: crate::name::NodeId(1),
+                    count: usize::from(self.c % 3),
+                }],
+                connections: [(consumer, vec![(instance, connection, flag)])].into(),
+            }
+            .into(),
             _ => {
                 let state = pick(&[S::Starting, S::Serving, S::Down, S::Crashed], self.c / 4);
                 let report = StateReport { sequence: row.status.sequence, state, wants_restart: flag };

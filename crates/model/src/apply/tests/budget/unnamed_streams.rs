@@ -1,0 +1,80 @@
+//! Replicas that send no instance name.
+
+use std::collections::BTreeMap;
+
+use super::*;
+use crate::name::NodeId;
+
+impl Rollout {
+    /// For some seconds, each of these nodes has this many unnamed streams. Returns the number of log entries.
+    fn keep_streams(&mut self, nodes: &[(u64, usize)], seconds: u64) -> usize {
+        let mut entries = 0;
+        for &(node, count) in (0..seconds).flat_map(|_| nodes) {
+            self.machine.wait(Span(1_000 / u64::try_from(nodes.len()).unwrap()));
+            let (state, open) = (&self.machine.state, BTreeMap::from([(name("edge"), count)]));
+            let unnamed_streams = state.due_unnamed_stream_reports(NodeId(node), &open, state.now());
+            if !unnamed_streams.is_empty() {
+                self.machine.ok(ConfirmConnections { unnamed_streams, ..Default::default() });
+                entries += 1;
+            }
+        }
+        entries
+    }
+
+    fn acknowledge_without_name(&mut self) {
+        self.publish(&[]);
+        self.enforce("");
+    }
+}
+
+#[test]
+fn several_unnamed_replicas_get_the_full_overlap_even_if_they_disconnect() {
+    for nodes in [&[(1, 2)][..], &[(1, 1), (2, 1)][..], &[(1, 50), (2, 1), (3, 1)][..]] {
+        let mut rollout = Rollout::serving(Machine::alternating(), 0, &[]);
+        rollout.keep_streams(&nodes[..1], 400);
+        rollout.keep_streams(nodes, 3);
+        rollout.acknowledge_without_name();
+        assert!(!rollout.is_acknowledged(), "{nodes:?}");
+        assert!(rollout.keep_streams(nodes, 180) <= 4 * nodes.len(), "{nodes:?}");
+        rollout.keep_streams(&[(1, 1), (2, 0), (3, 0)], 3);
+        assert!(!rollout.is_acknowledged(), "{nodes:?}");
+
+        rollout.machine.wait(Span::hours(1));
+        rollout.machine.run(rollout.id);
+        let rotation = rollout.machine.rotation(rollout.id);
+        assert_eq!(rotation.stage, RotationStage::Settled);
+        assert!(rotation.history.iter().any(|it| it.note.describe().contains("give each replica a name")));
+        rollout.acknowledge_without_name();
+        assert!(rollout.is_acknowledged(), "only one is left of {nodes:?}");
+    }
+}
+
+#[test]
+fn a_single_unnamed_replica_acknowledges_alone_however_it_reconnects() {
+    let reconnects: [fn(&mut Rollout) -> usize; 4] = [
+        |it| it.keep_streams(&[(1, 0)], 1) + it.keep_streams(&[(1, 1)], 1),
+        // Its node has failed.
+        |it| it.keep_streams(&[(2, 1)], 130),
+        // Its node takes a while to notice that the old connection is dead.
+        |it| it.keep_streams(&[(1, 2)], 30) + it.keep_streams(&[(1, 1)], 1),
+        |it| it.keep_streams(&[(1, 1), (2, 1)], 30) + it.keep_streams(&[(1, 0), (2, 1)], 1),
+    ];
+    for (index, reconnect) in reconnects.into_iter().enumerate() {
+        let mut rollout = Rollout::serving(Machine::alternating(), 0, &[]);
+        assert_eq!(rollout.keep_streams(&[(1, 1)], 130), 1);
+        assert!(reconnect(&mut rollout) <= 6, "{index}");
+        rollout.acknowledge_without_name();
+        assert!(rollout.is_acknowledged(), "{index}");
+    }
+}
+
+#[test]
+fn unnamed_readers_do_not_delay_declared_instances() {
+    let mut rollout = Rollout::rotating(2, &["a", "b"]);
+    rollout.keep_streams(&[(1, 2)], 1);
+    for instance in ["a", "b"] {
+        rollout.report(instance, Serving, 2, false);
+        rollout.enforce(instance);
+    }
+    assert!(rollout.is_acknowledged());
+}

@@ -1,0 +1,138 @@
+//! Notices that a consumer has several replicas that send no instance name. The first of them acknowledges for all, so it
+//! is unknown whether the others have switched. This applies from feature level 6 on.
+//!
+//! - Each node reports whether it has no, one or several unnamed streams of a consumer. A single stream is reported only
+//!   when it opens and closes. Otherwise, the report is repeated once a minute.
+//! - Streams at two nodes count as several only if each node has reported since the other's stream opened. A node that has
+//!   failed does not, so a replica that moves to another node is not counted twice.
+//! - Several streams keep an overlap going while they are open. Once they have been open together for a minute, they also
+//!   count after they have closed, because the replicas may still run. A stream that a reconnecting replica has left behind
+//!   is closed sooner than that.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    State, caps,
+    name::{ConsumerName, NodeId},
+    process::rotation::Rotation,
+    time::{Span, Time},
+};
+
+const REPORT_INTERVAL: Span = Span::minutes(1);
+/// Longer than a node needs to notice that a connection is dead.
+const CERTAIN_AFTER: Span = Span::minutes(1);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnnamedStreams {
+    nodes: Vec<NodeStreams>,
+    /// When it was last certain that there were several replicas.
+    certain_at: Option<Time>,
+}
+
+/// The number of unnamed streams that one consumer has open at one node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnnamedStreamReport {
+    pub consumer: ConsumerName,
+    pub node: NodeId,
+    /// 2 stands for any larger number too.
+    pub count: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct NodeStreams {
+    node: NodeId,
+    count: usize,
+    /// When this count was first and last reported.
+    since: Time,
+    seen: Time,
+}
+
+impl NodeStreams {
+    fn is_recent(&self, now: Time) -> bool {
+        now.since(self.seen) < caps::INSTANCE_TTL
+    }
+}
+
+impl UnnamedStreams {
+    /// How long two of the open streams are known to have been open together.
+    fn time_together(&self, now: Time) -> Option<Span> {
+        let recent = || self.nodes.iter().filter(move |it| it.is_recent(now));
+        recent()
+            .flat_map(|a| recent().map(move |b| (a, b)))
+            .filter(|(a, b)| a.node != b.node || a.count > 1)
+            .filter_map(|(a, b)| a.seen.min(b.seen).0.checked_sub(a.since.max(b.since).0))
+            .max()
+            .map(Span)
+    }
+
+    fn needs_report(&self, node: NodeId, count: usize, now: Time) -> bool {
+        let Some(own) = self.nodes.iter().find(|it| it.node == node) else { return count > 0 };
+        // Repeated reports fall due on the full minute, so that those of all consumers share a log entry.
+        let is_due = own.seen.0 / REPORT_INTERVAL.0 < now.0 / REPORT_INTERVAL.0;
+        own.count != count
+            || self.nodes.iter().any(|other| other.since > own.seen)
+            || (is_due && (count > 1 || self.nodes.len() > 1))
+    }
+
+    fn record(&mut self, node: NodeId, count: usize, now: Time) {
+        let unchanged = self.nodes.iter().find(|it| it.node == node && it.count == count);
+        let since = unchanged.map_or(now, |it| it.since);
+        // A node whose report is dropped here reports again if its stream is still open.
+        self.nodes.retain(|it| it.node != node && it.is_recent(now));
+        if count > 0 {
+            self.nodes.push(NodeStreams { node, count, since, seen: now });
+        }
+        if self.time_together(now).is_some_and(|span| span >= CERTAIN_AFTER) {
+            self.certain_at = Some(now);
+        }
+    }
+}
+
+impl State {
+    /// The required consumers for which one unnamed replica may acknowledge the rotation although others have not switched.
+    #[must_use]
+    pub fn consumers_with_unnamed_replicas(&self, rotation: &Rotation) -> Vec<String> {
+        if rotation.ring.is_some() {
+            return Vec::new();
+        }
+        let has_several = |streams: &UnnamedStreams| {
+            streams.time_together(self.now()).is_some()
+                || streams.certain_at.is_some_and(|at| at.plus(caps::INSTANCE_TTL) >= rotation.started)
+        };
+        // A consumer that declares several instances cannot acknowledge without a name.
+        self.required_consumers_of(rotation)
+            .filter(|consumer| consumer.instances <= 1 && has_several(&consumer.unnamed_streams))
+            .map(|consumer| consumer.name.to_string())
+            .collect()
+    }
+
+    /// What a node has to report, given the number of unnamed streams that each consumer has `open` there.
+    #[must_use]
+    pub fn due_unnamed_stream_reports(
+        &self,
+        node: NodeId,
+        open: &BTreeMap<ConsumerName, usize>,
+        now: Time,
+    ) -> Vec<UnnamedStreamReport> {
+        if !self.has_restart_budget() {
+            return Vec::new();
+        }
+        let mut reports = Vec::new();
+        for consumer in self.consumers().values() {
+            let count = open.get(&consumer.name).copied().unwrap_or(0).min(2);
+            if consumer.unnamed_streams.needs_report(node, count, now) {
+                reports.push(UnnamedStreamReport { consumer: consumer.name.clone(), node, count });
+            }
+        }
+        reports
+    }
+
+    pub(super) fn record_unnamed_streams(&mut self, report: &UnnamedStreamReport) {
+        let now = self.now();
+        self.update_consumer_progress(&report.consumer, |consumer| {
+            consumer.unnamed_streams.record(report.node, report.count, now);
+        });
+    }
+}
