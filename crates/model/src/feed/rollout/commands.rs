@@ -12,6 +12,7 @@ use crate::{
     feed::{
         budget::{InstanceConnection, InstanceState, InstanceStatus, SHORT_RUN, StateReport, ValueCondition},
         instance::{InstanceKey, ReportInstance, RunningInstance, check_instance_name},
+        unnamed_streams::UnnamedStreamReport,
     },
     hooks::{self, CoreEvent},
     level::Level,
@@ -19,6 +20,7 @@ use crate::{
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     resource::credential::Version,
+    stored,
     time::Time,
 };
 
@@ -38,6 +40,8 @@ pub struct ConnectInstance {
 pub struct ConfirmConnections {
     /// Each instance with its connection, and whether that is still open.
     pub connections: BTreeMap<ConsumerName, Vec<(String, InstanceConnection, bool)>>,
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub unnamed_streams: Vec<UnnamedStreamReport>,
 }
 
 /// An instance reports its state, and may ask to restart.
@@ -128,6 +132,12 @@ impl Apply for ConfirmConnections {
                     }
                 }
             });
+        }
+        for report in &self.unnamed_streams {
+            state.record_unnamed_streams(report);
+        }
+        if !self.unnamed_streams.is_empty() {
+            hooks::announce(state, CoreEvent::ConsumerProgressed);
         }
         Ok(CommandEffect::Changed)
     }
