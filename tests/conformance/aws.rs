@@ -34,7 +34,7 @@ async fn iam_users_pass_the_conformance_suite() {
 #[tokio::test]
 async fn iam_reports_problems_with_their_fixes_and_key_usage() {
     let (moto, access) = start_with_access_checks(&["deploy", "other"]).await;
-    let iam = provider(&test_target(&moto).target(), access);
+    let iam = provider(&test_target(&moto).target(), access.clone());
     let (first, second) = (
         iam.issuer().issue_key(&IssueRequest::initial("deploy", "")).await.unwrap().login,
         iam.issuer().issue_key(&IssueRequest::initial("deploy", "")).await.unwrap().login,
@@ -62,12 +62,17 @@ async fn iam_reports_problems_with_their_fixes_and_key_usage() {
     assert!(
         matches!(usage(Time(used.0 - 60_000)).await, LoginActivity::Active(by) if by.contains("sts in us-east-1"))
     );
-    let soon_after = usage(used.plus(Span::minutes(5))).await;
-    assert!(
-        matches!(soon_after, LoginActivity::Active(_)),
-        "IAM reports only the first of several uses in quick succession"
-    );
-    assert_eq!(usage(used.plus(Span::minutes(30))).await, LoginActivity::Idle);
+    // IAM records only the first use in 15 minutes, however soon it reports that one.
+    for delay in ["1s", "2m", "20m", "4h"] {
+        let mut target = test_target(&moto).target();
+        target.params.insert("last_use_delay".into(), delay.into());
+        let iam = provider(&target, access.clone());
+        for (minutes, is_idle) in [(5, false), (13, false), (16, true)] {
+            let since = used.plus(Span::minutes(minutes));
+            let activity = iam.inspector().logins_since(key, since).await.unwrap();
+            assert_eq!(activity == LoginActivity::Idle, is_idle, "{delay}, after {minutes} minutes");
+        }
+    }
     // Moto does not implement the report of last accessed services.
     let last = iam.inspector().access_stats(&first.principal).await.unwrap();
     assert_eq!(

@@ -29,6 +29,8 @@ EXTERNAL_ID = "shop-7f3a"
 SESSION_SECONDS, PROPAGATION_SECONDS, REPLICATION_SECONDS = 20, 1.5, 2
 # A use is recorded only if the last record is older than the first value, and is reported after the second.
 USE_GRANULARITY_SECONDS, USE_REPORT_SECONDS = 2, 1
+# Revolve waits 15 minutes after the last recorded use. Once a key has been quiet for this long, its use is reported as that old.
+QUIET_KEY_SECONDS = 4
 S3_ACTIONS = {"s3:HeadObject": "s3:GetObject", "s3:DeleteObjects": "s3:DeleteObject"}
 
 random.seed(1)
@@ -169,6 +171,8 @@ def delete_key(original, backend, access_key_id, *args, **named):
 @wrap(iam.IAMBackend, "get_access_key_last_used")
 def report_use(original, backend, access_key_id):
     reported = max(at for at in uses.get(access_key_id, [0]) if at < time.time() - USE_REPORT_SECONDS)
+    if reported and time.time() - reported > QUIET_KEY_SECONDS:
+        reported -= 15 * 60 - QUIET_KEY_SECONDS
     at = datetime.datetime.fromtimestamp(reported, datetime.UTC).replace(tzinfo=None)
     last_used = iam.AccessKeyLastUsed(timestamp=at, service="s3", region=REGION) if reported else None
     return {**original(backend, access_key_id), "last_used": last_used}

@@ -174,8 +174,7 @@ impl TargetKind for AwsIam {
     ) -> Result<Box<dyn Provider>, Fault> {
         let settings = parse_settings(target).map_err(|error| invalid_target_fault(target, &error))?;
         let access = AwsCredentials::from_material(&access)?;
-        let last_use_granularity = LAST_USED_GRANULARITY.min(self.key_rules(target).last_use_delay);
-        Ok(Box::new(IamProvider { last_use_granularity, settings, access, client: OnceCell::new() }))
+        Ok(Box::new(IamProvider { settings, access, client: OnceCell::new() }))
     }
 }
 
@@ -207,8 +206,6 @@ fn parse_delays(target: &Target) -> Result<KeyRules, ParamError> {
 }
 
 struct IamProvider {
-    /// A use within this time after the recorded one may go unrecorded.
-    last_use_granularity: Span,
     settings: AwsSettings,
     access: Option<AwsCredentials>,
     /// Created on first use, because that fetches the credentials of a role.
@@ -459,7 +456,7 @@ impl Inspector for IamProvider {
                 "{} in {}, last at {last_used_at}",
                 last_use.service_name, last_use.region
             ))
-        } else if last_used_at.plus(self.last_use_granularity) > since {
+        } else if last_used_at.plus(LAST_USED_GRANULARITY) > since {
             LoginActivity::Active(format!(
                 "last recorded at {last_used_at}, and AWS does not record the uses that follow soon after"
             ))
