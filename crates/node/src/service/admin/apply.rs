@@ -93,7 +93,7 @@ pub(super) async fn apply_adoption(
     permissions::add_notes([&before, &simulation.after], &planned, dry_run, &mut notes);
     readers::add_notes([&before, &simulation.after], &planned, dry_run, &mut notes);
     let mut notes = target_checks::check_targets(call, &before, &simulation, &planned, notes).await?;
-    store_checks::check_stores(call, &simulation, &planned, &mut notes).await?;
+    store_checks::check_stores(call, &before, &simulation, &planned, &mut notes).await?;
     if dry_run {
         let effects = simulation.effects_with_follow_ups().collect();
         return build_response(

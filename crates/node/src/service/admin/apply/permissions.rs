@@ -1,6 +1,14 @@
 //! Authorizes a request by its simulated result. The role has been checked already.
 
-use model::{State, command::Command, outcome::CommandEffect, refusal::Code};
+use model::{
+    State,
+    access::scope::ChangeScope,
+    command::Command,
+    outcome::CommandEffect,
+    refusal::Code,
+    resource::credential::{PutCredential, SecretPlacement},
+};
+use provider_sdk::store::key_paths;
 
 use super::notes::ChangeNotes;
 use super::{ApplySimulation, PlannedChange, route_check::Operator};
@@ -25,11 +33,43 @@ pub(super) fn check(
             call.check_token_scope(state, command)
                 .inspect_err(|_| call.record_object(change.kind.as_str(), &change.name))?;
         }
+        if let Command::PutCredential(put) = command
+            && let Some(reason) = find_key_path_violation(call, [before, &*simulation.after], put)
+        {
+            call.record_object(change.kind.as_str(), &change.name);
+            return Err(CallError::refused(Code::PermissionDenied, reason));
+        }
     }
     states
         .clone()
         .zip(states.skip(1))
         .try_for_each(|(before, after)| operator.check_step(call, before, after))
+}
+
+/// Applies a team's `paths` to the added keys that are secrets of their own. The model cannot do that, because it does
+/// not know the kinds of store.
+fn find_key_path_violation(
+    call: &ApiCall,
+    [before, after]: [&State; 2],
+    put: &PutCredential,
+) -> Option<String> {
+    let token = before.tokens().get(&call.caller.token)?;
+    let old = before.credentials().get(&put.name).map_or(&[][..], |old| old.stores.as_slice());
+    let mut added = Vec::new();
+    for SecretPlacement { store, path, keys } in &put.stores {
+        let Some(declared) = after.stores().get(store) else { continue };
+        for key in key_paths(declared, path, keys) {
+            if !old.iter().any(|it| it.store == *store && (it.path == key || it.keys.contains_key(key))) {
+                added.push(SecretPlacement { store: store.clone(), path: key.to_owned(), keys: [].into() });
+            }
+        }
+    }
+    if added.is_empty() {
+        return None;
+    }
+    let identity = after.identities().get(&put.identity);
+    let scopes = Vec::from_iter(added.iter().map(|placement| ChangeScope::StorePath(placement, identity)));
+    before.find_violation(token, call.permitted_roles(), &scopes)
 }
 
 /// Refuses the name of another team's credential. This runs before the simulation, whose refusal would advise the

@@ -141,7 +141,7 @@ enum Reason {
     Unproven(&'static str, String),
     AmbientCredentials,
     AssumedRole,
-    PathNotOffered,
+    PathNotOffered(String),
     Reserved,
     OwnToken,
     ChosenKeys,
@@ -161,8 +161,8 @@ impl Reason {
             Self::AssumedRole => {
                 format!("{kind} `{name}` would assume the role in its `{ROLE_PARAM}`: {advice}")
             }
-            Self::PathNotOffered => format!(
-                "{route}, which no admin has provided for that: {advice}, or apply the store with this path in its \
+            Self::PathNotOffered(path) => format!(
+                "{route}, which no admin has provided for that: {advice}, or apply the store with `{path}` in its \
                  label `{OPERATOR_PATHS_LABEL}`"
             ),
             Self::Reserved => format!(
@@ -259,7 +259,7 @@ impl Step<'_> {
             Place::Target | Place::ConsumerHost(..) | Place::Name(_) | Place::Url(_) => {
                 require(is_controlled, unproven())
             }
-            Place::Store(store, path, _) => {
+            Place::Store(store, path, keys) => {
                 require(is_controlled || old.is_none(), unproven())?;
                 // A template can add any text, such as another host. The check of a store also tests the login that
                 // it finds there at the target, once the credential has a value.
@@ -273,9 +273,14 @@ impl Step<'_> {
                     && after.is_store_approved_for(store, &credential.target);
                 let is_provided = (is_admins_store && !is_chosen)
                     || (is_controlled && operator.controls_store(after, store))
-                    || after.have_same_operator(store, &credential.target)
-                    || after.is_path_offered(store, path);
-                require(is_provided || !is_new, Reason::PathNotOffered)
+                    || after.have_same_operator(store, &credential.target);
+                if is_provided || !is_new {
+                    return Ok(());
+                }
+                let key_paths = after.stores().get(store).map(|it| store::key_paths(it, path, keys));
+                let mut paths = [path].into_iter().chain(key_paths.unwrap_or_default());
+                let closed = paths.find(|path| !after.is_path_offered(store, path));
+                closed.map_or(Ok(()), |path| Err(Reason::PathNotOffered(path.to_owned())))
             }
             Place::Reader(consumer) | Place::Signer(consumer) => {
                 // After a conflict, a request may have created the credential but not yet set its labels.

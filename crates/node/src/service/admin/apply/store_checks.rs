@@ -35,6 +35,7 @@ use crate::{error::CallError, service::call::ApiCall, task};
 /// Time limit for all stores together, because the caller waits for it.
 const TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_CONCURRENT_CHECKS: usize = 8;
+const ADDRESS_FIELDS: [&str; 4] = ["engine", "host", "port", "dbname"];
 
 /// Refuses keys that an older node of the cluster would not understand.
 pub(super) fn check_key_level(placement: &SecretPlacement, level: Level) -> Result<(), FieldError> {
@@ -69,6 +70,7 @@ pub(super) fn check_in_place(placement: &SecretPlacement, kind: &dyn TargetKind)
 /// Inspects the stores of new and changed credentials and schedules, and adds warnings to `notes`.
 pub(super) async fn check_stores(
     call: &ApiCall,
+    before: &State,
     simulation: &ApplySimulation,
     planned: &[(PlannedChange, Command)],
     notes: &mut [ChangeNotes],
@@ -82,7 +84,7 @@ pub(super) async fn check_stores(
             .filter(|credential| !credential.stores.is_empty())
     });
     let changed: Vec<Option<&Credential>> = changed.collect();
-    check_no_shared_secrets(call, after, planned, &simulation.outcomes, &changed)?;
+    check_no_shared_secrets(call, [before, after], planned, &simulation.outcomes, &changed)?;
     for (credential, notes) in changed.iter().zip(&mut *notes) {
         notes.extend(credential.iter().flat_map(|credential| unapproved_store_warnings(after, credential)));
     }
@@ -157,7 +159,7 @@ async fn inspect_stores(
 /// Refuses two credentials that would share one secret. Two stores with different access can point to the same backend.
 fn check_no_shared_secrets(
     call: &ApiCall,
-    after: &State,
+    [before, after]: [&State; 2],
     planned: &[(PlannedChange, Command)],
     outcomes: &[CommandEffect],
     changed: &[Option<&Credential>],
@@ -172,31 +174,83 @@ fn check_no_shared_secrets(
     if changed_stores.is_empty() && changed.is_empty() {
         return Ok(());
     }
-    let mut owners: BTreeMap<String, (&CredentialName, &StoreName, bool)> = BTreeMap::new();
-    for credential in after.credentials().values() {
-        for placement in &credential.stores {
-            let Some(store) = after.stores().get(&placement.store) else { continue };
-            let location = store::find_store_kind(&store.kind)
-                .ok()
-                .and_then(|kind| kind.secret_location(store, &placement.path));
-            let Some(location) = location else { continue };
-            let is_changed = changed.contains(&credential.name) || changed_stores.contains(&store.name);
-            let location = format!("{} {location}", store.kind);
-            let Some((other, other_store, is_other_changed)) =
-                owners.insert(location, (&credential.name, &store.name, is_changed))
-            else {
-                continue;
-            };
-            if is_changed || is_other_changed {
-                let (name, secret) = (&credential.name, &placement.path);
-                call.record_object("credential", name.as_str());
-                let problem = format!(
-                    "credential `{name}`: stores `{}` and `{other_store}` point to the same backend, where credential `{other}` already uses the secret `{secret}`",
-                    store.name
-                );
-                return Err(CallError::refused(Code::TakenByAnother, problem));
-            }
+    let is_changed = |secret: &WrittenSecret<'_>| {
+        changed.contains(&secret.credential.name) || changed_stores.contains(secret.store)
+    };
+    let mut owners: BTreeMap<String, WrittenSecret<'_>> = BTreeMap::new();
+    for (location, secret) in after.credentials().values().flat_map(|it| list_written_secrets(after, it)) {
+        let Some(other) = owners.insert(location.clone(), secret) else { continue };
+        // Releases up to 0.5 accepted a shared key. It must not block other changes, such as a new token for the store.
+        let is_tolerated = || {
+            (secret.is_key || other.is_key)
+                && (secret.has_same_content(&other)
+                    || (secret.is_declared_in(before, &location) && other.is_declared_in(before, &location)))
+        };
+        if (is_changed(&secret) || is_changed(&other)) && !is_tolerated() {
+            let (secret, other) = if is_changed(&secret) { (secret, other) } else { (other, secret) };
+            call.record_object("credential", secret.credential.name.as_str());
+            return Err(CallError::refused(Code::TakenByAnother, secret.describe_conflict(&other)));
         }
     }
     Ok(())
+}
+
+/// A secret that a credential writes: its `path`, or a key that the store keeps as a secret of its own.
+#[derive(Clone, Copy)]
+struct WrittenSecret<'a> {
+    credential: &'a Credential,
+    store: &'a StoreName,
+    path: &'a str,
+    is_key: bool,
+    /// The field or template that fills the secret, if it holds a single value.
+    source: &'a str,
+}
+
+impl WrittenSecret<'_> {
+    fn has_same_content(&self, other: &Self) -> bool {
+        let (one, two) = (self.credential, other.credential);
+        let is_same_address = ADDRESS_FIELDS.contains(&self.source)
+            && one.target == two.target
+            && one.settings.address == two.settings.address;
+        self.source == other.source && (one.name == two.name || is_same_address)
+    }
+
+    fn is_declared_in(&self, state: &State, location: &str) -> bool {
+        state.credentials().get(&self.credential.name).is_some_and(|credential| {
+            let secrets = list_written_secrets(state, credential);
+            secrets.iter().any(|(place, secret)| place == location && secret.source == self.source)
+        })
+    }
+
+    fn describe_conflict(&self, other: &Self) -> String {
+        let Self { store, path, .. } = self;
+        let (name, owner) = (&self.credential.name, &other.credential.name);
+        if self.store == other.store && (self.is_key || other.is_key) {
+            return format!(
+                "credential `{name}`: `{path}` in store `{store}` belongs to credential `{owner}`; each name under \
+                 `keys` is a secret of its own in this store, so choose another name"
+            );
+        }
+        format!(
+            "credential `{name}`: stores `{store}` and `{}` point to the same backend, where credential `{owner}` already uses the secret `{path}`",
+            other.store
+        )
+    }
+}
+
+/// Returns each secret with its location, which is equal for all stores that refer to it.
+fn list_written_secrets<'a>(state: &State, credential: &'a Credential) -> Vec<(String, WrittenSecret<'a>)> {
+    let mut secrets = Vec::new();
+    for SecretPlacement { store: name, path: own_path, keys } in &credential.stores {
+        let Some(declared) = state.stores().get(name) else { continue };
+        let Ok(kind) = store::find_store_kind(&declared.kind) else { continue };
+        for path in store::key_paths(declared, own_path, keys).into_iter().chain([own_path.as_str()]) {
+            let Some(location) = kind.secret_location(declared, path) else { continue };
+            let source = keys.get(path).map_or(PASSWORD, String::as_str);
+            let secret =
+                WrittenSecret { credential, store: name, path, is_key: path != own_path.as_str(), source };
+            secrets.push((format!("{} {location}", declared.kind), secret));
+        }
+    }
+    secrets
 }

@@ -53,7 +53,7 @@ pub trait StoreKind: Send + Sync {
         false
     }
 
-    /// Whether a secret holds the password without the user name.
+    /// Whether a secret holds the password without the user name. Each declared key is then a secret of its own.
     fn holds_only_password(&self, _: &DeclaredStore) -> bool {
         false
     }
@@ -244,6 +244,16 @@ pub fn find_store_kind(name: &str) -> Result<&'static dyn StoreKind, ParamError>
     found.ok_or_else(|| {
         registry::unknown_kind_error("store", name, store_kinds().iter().map(|kind| kind.description().name))
     })
+}
+
+/// Returns the declared keys that `store` writes as secrets of their own, beside the one at `path`. Every rule for paths
+/// applies to them too.
+#[must_use]
+pub fn key_paths<'a>(store: &DeclaredStore, path: &str, keys: &'a BTreeMap<String, String>) -> Vec<&'a str> {
+    if keys.is_empty() || !find_store_kind(&store.kind).is_ok_and(|kind| kind.holds_only_password(store)) {
+        return Vec::new();
+    }
+    keys.keys().map(String::as_str).filter(|key| *key != path).collect()
 }
 
 /// Builds a client without contacting the store.

@@ -1,5 +1,6 @@
 //! Two teams share a server, a target and a store. Each can do its own work, and nothing else.
 
+mod key_paths;
 mod random;
 mod upgrade;
 
@@ -62,6 +63,21 @@ fn erp(estate: &Estate, name: &str, teams: &[&str]) -> v1::Target {
         break_glass_roles,
         ..estate.web_target(name, "erp", ERP_TOKEN)
     }
+}
+
+/// A store in which each key is a secret of its own. A team may write the names that start with its own.
+fn ci_store(estate: &Estate) -> v1::Store {
+    let paths = |team: &str| v1::TeamAccess {
+        paths: vec![format!("{}_*", team.to_uppercase())],
+        ..Default::default()
+    };
+    let mut store = estate.store("ci", "vault", VAULT_TOKEN);
+    store.params.extend(strings(&[("owner", "acme"), ("repository", "apps")]));
+    v1::Store { kind: "github-actions-secret".into(), teams: entries(&TEAMS, paths), ..store }
+}
+
+fn ci_placement(path: &str, keys: &[(&str, &str)]) -> v1::Placement {
+    v1::Placement { store: "ci".into(), path: path.into(), keys: strings(keys) }
 }
 
 fn sign_in(estate: &Estate) -> v1::SignIn {

@@ -76,6 +76,7 @@ struct Run {
 impl Run {
     async fn perform(seed: u64, mistake: Mistake) -> Self {
         let estate = two_teams().await;
+        estate.apply("admin", vec![ci_store(&estate).into()]).await.unwrap();
         for team in TEAMS {
             let (caller, name) = (format!("{team}-ci"), format!("{team}-a"));
             let credential = v1::Credential {
@@ -267,6 +268,12 @@ impl Run {
         let stores = self.chance(0.4).then_some(("vault", &*path));
         let mut credential =
             v1::Credential { identity: team.into(), ..login(&name, target, stores.as_slice()) };
+        if stores.is_none() && self.chance(0.4) {
+            let (suffix, key_team) = (self.pick(&["A", "B"]), self.pick(&TEAMS));
+            let path = format!("{}_{suffix}", self.teams[0].to_uppercase());
+            let key = format!("{}_USER", key_team.to_uppercase());
+            credential.stores.push(ci_placement(&path, &[(key.as_str(), "username")]));
+        }
         if self.chance(0.3) {
             credential.usernames = vec![self.credential_name()];
         }
@@ -313,9 +320,12 @@ impl Run {
             {
                 return Some(format!("another team's freeze stops `{name}`"));
             }
-            let is_own = |text: &str| text.contains(team) && !text.contains("..");
+            let is_own = |text: &str| text.to_lowercase().contains(team) && !text.contains("..");
             if !credential.strategy.usernames().into_iter().all(is_own)
-                || !credential.stores.iter().all(|it| is_own(&it.path))
+                || !credential
+                    .stores
+                    .iter()
+                    .all(|it| is_own(&it.path) && it.keys.keys().all(|key| is_own(key)))
             {
                 return Some(format!("`{name}` overwrites a login or a secret of another team"));
             }

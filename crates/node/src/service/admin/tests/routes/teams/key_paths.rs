@@ -1,0 +1,52 @@
+//! In a store of single values, each name under `keys` is a secret of its own, and the rules for paths apply to it.
+
+use super::*;
+
+async fn two_teams_with_ci_store() -> Estate {
+    let estate = two_teams().await;
+    let store = v1::Resource { labels: strings(&[("operator-paths", "OPS_*")]), ..ci_store(&estate).into() };
+    let resources = vec![store, team_identity("shop", "shop"), team_identity("billing", "billing")];
+    estate.apply("admin", resources).await.unwrap();
+    estate
+}
+
+fn in_ci(name: &str, path: &str, keys: &[(&str, &str)]) -> v1::Credential {
+    v1::Credential { stores: vec![ci_placement(path, keys)], ..team_login(name, "shop", "erp") }
+}
+
+#[tokio::test]
+async fn an_operator_writes_keys_only_to_the_paths_that_an_admin_has_opened() {
+    let estate = two_teams_with_ci_store().await;
+    let foreign = in_ci("shop-a", "SHOP_PW", &[("BILLING_PW", "password")]);
+    assert_refused(estate.apply("shop-ci", vec![foreign.into()]).await, "writes to `BILLING_PW`");
+    let chosen = in_ci("shop-a", "OPS_PW", &[("DEPLOY_URL", "x://{{username}}@elsewhere")]);
+    assert_refused(estate.apply("operator", vec![chosen.into()]).await, "with `DEPLOY_URL` in its label");
+    let own = in_ci("shop-a", "SHOP_PW", &[("SHOP_USER", "username")]);
+    estate.apply("shop-ci", vec![own.into()]).await.unwrap();
+}
+
+#[tokio::test]
+async fn two_credentials_share_a_key_only_if_it_has_the_same_content() {
+    let estate = two_teams_with_ci_store().await;
+    let first = in_ci("shop-a", "A_PW", &[("DB_USER", "username"), ("DB_HOST", "host")]);
+    estate.apply("admin", vec![first.into()]).await.unwrap();
+    for (path, key) in [("B_PW", "DB_USER"), ("B_PW", "A_PW"), ("B_PW", "DB_HOST"), ("DB_USER", "B_USER")] {
+        let second = in_ci("shop-b", path, &[(key, "username")]);
+        assert_refused(estate.apply("admin", vec![second.into()]).await, "belongs to credential `shop-a`");
+    }
+    estate.apply("admin", vec![in_ci("shop-b", "B_PW", &[("DB_HOST", "host")]).into()]).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_key_that_is_already_shared_does_not_block_other_changes() {
+    use document::FromRequest as _;
+
+    let estate = two_teams_with_ci_store().await;
+    let keys = [("DB_USER", "username")];
+    for (name, path) in [("shop-a", "A_PW"), ("shop-b", "B_PW")] {
+        let put = model::resource::credential::PutCredential::from_request(in_ci(name, path, &keys)).unwrap();
+        estate.node.cluster.apply("admin", put.into()).unwrap();
+    }
+    let store = v1::Store { access: strings(&[("token", "another-token")]), ..ci_store(&estate) };
+    estate.apply("admin", vec![store.into(), in_ci("shop-b", "C_PW", &keys).into()]).await.unwrap();
+}
