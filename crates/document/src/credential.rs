@@ -405,7 +405,7 @@ fn read_path(wire: &v1::Placement) -> Result<String, FieldError> {
 
 fn read_keys(wire: &v1::Placement) -> Result<BTreeMap<String, String>, FieldError> {
     let is_key =
-        |key: &str| !key.is_empty() && key.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c));
+        |key: &str| !key.is_empty() && key.chars().all(|c| c.is_ascii_alphanumeric() || "_-./".contains(c));
     let in_place_count =
         wire.keys.values().filter(|value| *value == "in-place" || value.starts_with("in-place at ")).count();
     if ![0, wire.keys.len()].contains(&in_place_count) {
@@ -415,7 +415,10 @@ fn read_keys(wire: &v1::Placement) -> Result<BTreeMap<String, String>, FieldErro
         // An `in-place` key already exists in the secret, so its name may have other characters too.
         let is_existing_key = in_place_count > 0 && !key.contains(|c: char| c == '=' || c.is_control());
         if !is_key(key) && !is_existing_key {
-            return Err(FieldError::new("keys", "a key must consist of letters, digits, `_`, `-` and `.`"));
+            return Err(FieldError::new(
+                "keys",
+                "a key must consist of letters, digits, `_`, `-`, `.` and `/`",
+            ));
         }
         if value.is_empty() || value.contains('\n') {
             let problem = format!(

@@ -84,6 +84,9 @@ pub(super) async fn check_stores(
             .filter(|credential| !credential.stores.is_empty())
     });
     let changed: Vec<Option<&Credential>> = changed.collect();
+    for credential in changed.iter().flatten() {
+        check_full_key_names(after, credential)?;
+    }
     check_no_shared_secrets(call, [before, after], planned, &simulation.outcomes, &changed)?;
     for (credential, notes) in changed.iter().zip(&mut *notes) {
         notes.extend(credential.iter().flat_map(|credential| unapproved_store_warnings(after, credential)));
@@ -116,6 +119,25 @@ pub(super) async fn check_stores(
             return Err(CallError::refused(Code::TakenByAnother, problem));
         }
         notes.add_issues(&inspection.issues);
+    }
+    Ok(())
+}
+
+/// A key may have slashes only if it is the full path of a secret, or already exists in one.
+fn check_full_key_names(state: &State, credential: &Credential) -> Result<(), FieldError> {
+    for placement in &credential.stores {
+        let Some(declared) = state.stores().get(&placement.store) else { continue };
+        let Ok(kind) = store::find_store_kind(&declared.kind) else { continue };
+        for (key, source) in &placement.keys {
+            if !key.contains('/') || source == IN_PLACE || source.starts_with(IN_PLACE_AT) {
+                continue;
+            }
+            if !kind.holds_only_password(declared) {
+                let problem = format!("`{key}`: a key can contain `/` only in a store with `format: value`");
+                return Err(FieldError::new("keys", problem));
+            }
+            kind.check_path(key).map_err(|error| FieldError::new("keys", error))?;
+        }
     }
     Ok(())
 }

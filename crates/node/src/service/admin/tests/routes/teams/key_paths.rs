@@ -50,3 +50,23 @@ async fn a_key_that_is_already_shared_does_not_block_other_changes() {
     let store = v1::Store { access: strings(&[("token", "another-token")]), ..ci_store(&estate) };
     estate.apply("admin", vec![store.into(), in_ci("shop-b", "C_PW", &keys).into()]).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_key_with_slashes_must_be_the_path_of_a_secret() {
+    let estate = two_teams_with_ci_store().await;
+    let cases =
+        [("bundle", "/prod/user", false), ("value", "prod/user", false), ("value", "/prod/user", true)];
+    for (format, key, is_accepted) in cases {
+        let store = v1::Store {
+            name: "parameters".into(),
+            kind: "aws-parameter-store".into(),
+            params: strings(&[("region", "eu-west-1"), ("format", format), ("url", &estate.url("vault"))]),
+            access: strings(&[("access_key_id", "testing"), ("secret_access_key", "testing")]),
+            ..Default::default()
+        };
+        let mut credential = in_ci("shop-a", "/prod/password", &[(key, "username")]);
+        credential.stores[0].store = "parameters".into();
+        let applied = estate.apply("admin", vec![store.into(), credential.into()]).await;
+        assert_eq!(applied.is_ok(), is_accepted, "{format}, {key}: {applied:?}");
+    }
+}
