@@ -5,5 +5,6 @@ pub mod exam;
 mod exec;
 mod kubernetes;
 mod other_writer;
+pub mod partial_login;
 mod vault;
 mod vault_kv1;

@@ -5,15 +5,17 @@ use std::time::Duration;
 
 use model::process::attempt::FailureClass;
 use provider_sdk::{
+    Login, Material,
     bundle::Bundle,
     store::{Store, find_store_kind},
 };
-use secrecy::ExposeSecret as _;
+use secrecy::{ExposeSecret as _, SecretString};
 use serde_json::json;
 
 use super::mock::MockStore;
-use crate::stores::exam::{
-    StoreConfig, StoreFixture as _, bundle, open_placement, retry_until_done, run_store_suite,
+use crate::stores::{
+    exam::{StoreConfig, StoreFixture as _, bundle, open_placement, retry_until_done, run_store_suite},
+    partial_login,
 };
 
 #[tokio::test]
@@ -209,6 +211,9 @@ async fn run_value_suite(mock: &MockStore, rollback: Rollback) {
     a_first_value_creates_the_entry(mock, &*store, rollback).await;
     a_cancelled_promotion_can_be_completed(mock, &*store).await;
     each_extra_key_is_an_entry(mock).await;
+    Box::pin(partial_login::two_users_need_a_key_with_the_user_name(mock)).await;
+    Box::pin(partial_login::an_access_key_needs_keys_for_its_id_and_secret(mock)).await;
+    a_value_that_no_entry_can_hold_is_rolled_back(&*store).await;
     denied_access_is_detected_before_promotion(mock).await;
     if rollback == Rollback::WriteOnly {
         let kind = find_store_kind(&mock.store().declared.kind).unwrap();
@@ -269,6 +274,13 @@ async fn each_extra_key_is_an_entry(mock: &MockStore) {
     store.promote("MAIN", &bundle(1)).await.unwrap();
     assert_holds(mock, "MAIN", &bundle(1)).await;
     assert_eq!(mock.read_entry("URL").await.unwrap(), "x://app:password%22-1@db.internal");
+}
+
+async fn a_value_that_no_entry_can_hold_is_rolled_back(store: &dyn Store) {
+    let material = Material::new([("secret_access_key".to_owned(), SecretString::from("not-a-password"))]);
+    let key = Bundle { login: Login::new("id", material), ..bundle(2) };
+    store.stage("MAIN", &key).await.unwrap_err();
+    store.restore("MAIN", &key, Some(&key)).await.unwrap();
 }
 
 async fn denied_access_is_detected_before_promotion(mock: &MockStore) {

@@ -13,7 +13,7 @@ use provider_sdk::{Login, Probe, bundle::Bundle, target};
 use secrecy::SecretString;
 use tokio::net::TcpListener;
 use workers::{
-    DataKey, RealTools, StepTask,
+    DataKey, RealTools, StepTask, StepTools,
     placement::{OwnLogins, SecretOwnership, StorePlacement},
     task::{InstallProgress, OpenedVersion, ProofContext, Publication, RotationContext, StepSubject},
 };
@@ -97,11 +97,11 @@ async fn rotate_beside_writer(fixture: &dyn StoreFixture, disturbed: Step, chang
 }
 
 /// Repeats a step after each outcome that the cluster would record. Returns whether it has reported a repair.
-async fn perform(
+pub(super) async fn perform(
     step: Step,
     rotation: &mut RotationContext,
     target: &Target,
-    tools: &RealTools,
+    tools: &dyn StepTools,
 ) -> Result<bool, String> {
     let mut is_repaired = false;
     for _ in 0..3 {
@@ -135,7 +135,7 @@ fn version(number: u32) -> OpenedVersion {
     OpenedVersion { number, login: login("app", &format!("password-number-{number}")) }
 }
 
-fn context(config: StoreConfig, path: &str, target: &Target) -> RotationContext {
+pub(super) fn context(config: StoreConfig, path: &str, target: &Target) -> RotationContext {
     let mut claims = SecretOwnership::default();
     claims.set_logins(OwnLogins::of_users(vec!["app".into()]));
     let placement = StorePlacement {

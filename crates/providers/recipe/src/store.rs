@@ -317,6 +317,8 @@ impl Store for RecipeStore {
         for path in self.entry_paths(path, candidate)? {
             let entry = self.read_entry(path).await?;
             match current {
+                // The entry cannot hold the candidate, so it was never written there.
+                _ if !self.holds_bundle && self.content_for(&entry, candidate).is_err() => {}
                 // The candidate was never promoted, or has been overwritten since.
                 _ if entry.exists.is_some() && !self.has_login(&entry, candidate)? => {}
                 Some(current) => self.write_entry(&entry, current).await?,

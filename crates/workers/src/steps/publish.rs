@@ -14,7 +14,7 @@ use provider_sdk::{
 use super::{
     StepTools, done, places, proxy,
     rotation::{bundle, candidate, with_store_context, without_effect},
-    stores::describe_write_only_stores,
+    stores::{StoredLogins, describe_write_only_stores},
 };
 use crate::{
     crash::crash_point,
@@ -52,6 +52,9 @@ pub(super) async fn publish(
                     placement.describe_conflict(reader_login(task, rotation, tools), stored, &bundle)
             {
                 warnings.push(format!("; the readers of {label} may fail: {conflict}"));
+            }
+            if let Err(fault) = check_login_fits(task, rotation, placement, tools) {
+                warnings.push(format!("; the readers of {label} may fail: {}", fault.message));
             }
             // Staged again: a store may have been added, or the target have moved, since the install.
             store.stage(&placement.path, &bundle).await?;
@@ -135,7 +138,25 @@ pub(super) async fn open_protected_store(
     placement: &StorePlacement,
     tools: &dyn StepTools,
 ) -> Result<Box<dyn Store>, Fault> {
+    check_login_fits(task, rotation, placement, tools)?;
     tools.store(&placement.protecting(reader_login(task, rotation, tools))).await
+}
+
+fn check_login_fits(
+    task: &StepTask,
+    rotation: &RotationContext,
+    placement: &StorePlacement,
+    tools: &dyn StepTools,
+) -> Result<(), Fault> {
+    let new = &candidate(rotation)?.login;
+    // A key that has yet to be issued is going to have the fields of the current one.
+    let sample = match &rotation.current {
+        Some(current) if new.material.is_empty() => &current.login,
+        Some(_) | None => new,
+    };
+    let user_count = rotation.strategy.usernames().len();
+    let logins = StoredLogins { target: &task.target, user_count, sample, placements: &rotation.placements };
+    logins.check_fit(placement, tools).map(drop)
 }
 
 fn reader_login(task: &StepTask, rotation: &RotationContext, tools: &dyn StepTools) -> ReaderLogin {

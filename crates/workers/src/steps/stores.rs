@@ -2,13 +2,14 @@
 //! may bring back an old value that the target refuses.
 
 mod drift;
+mod single_value;
 
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use model::{process::attempt::FailureClass, resource::credential::FirstServers, time::Time};
 use provider_sdk::{
-    Fault, IssueSeverity, Login, Material, PreflightIssue, UsernameChange,
+    Fault, IssueSeverity, Login, Material, PreflightIssue,
     bundle::{Bundle, parse_json_object},
     secret_document::{PasswordSearch, SecretDocument},
     store::{Store, StoredSecret, find_store_kind},
@@ -17,6 +18,7 @@ use secrecy::{ExposeSecret as _, SecretString};
 use serde_json::Value;
 
 use self::drift::{DriftKind, StoreDrift, find_drift, find_drift_in_place};
+pub(super) use self::single_value::StoredLogins;
 use super::{StepTools, key_ring};
 use crate::{
     deadline::respond_within,
@@ -27,8 +29,6 @@ use crate::{
 
 /// A secret of this length is never part of another value by coincidence.
 const LONG_SECRET_BYTES: usize = 32;
-const MISSING_USERNAME: &str = "each rotation changes the user name or key id, but this store gets only the password: \
-    add a key with `{{username}}` to the store's `keys` in the credential";
 const WRITE_ONLY_NOTICE: &str = "this store cannot be read back, so it is unproven that it holds the version in use; a \
     rotation overwrites the secret, and changes by others go unnoticed";
 
@@ -157,7 +157,7 @@ async fn check_store(
     let stored = store.read(path).await?;
     // Renewed before any check can return early, so that the access does not expire while the secret has a problem.
     let renewal = store.renew_access().await;
-    check_kind(published, placement, tools, notices)?;
+    check_kind(published, placement, &bundle.login, tools, notices)?;
     if let Some(stored) = &stored
         && let Err(fault) = placement.claims.check(path, stored, &bundle)
     {
@@ -377,29 +377,23 @@ async fn write_if_safe(
 fn check_kind(
     published: &Publication,
     placement: &StorePlacement,
+    sample: &Login,
     tools: &dyn StepTools,
     notices: &mut Vec<String>,
 ) -> Result<(), Fault> {
     let Ok(kind) = find_store_kind(&placement.store.kind) else { return Ok(()) };
-    if kind.holds_only_password(&placement.store) && !has_username_key(published, placement) {
-        let origin = tools.capabilities(&published.target)?.origin;
-        match tools.key_rules(&published.target).username_change(origin, published.users.len()) {
-            Some(UsernameChange::AlternatingUsers) => return Err(Fault::rejected(MISSING_USERNAME)),
-            Some(UsernameChange::KeyId) => notices.push(MISSING_USERNAME.to_owned()),
-            None => {}
-        }
-    }
+    let logins = StoredLogins {
+        target: &published.target,
+        user_count: published.users.len(),
+        sample,
+        placements: &published.stores,
+    };
+    notices.extend(logins.check_fit(placement, tools)?.map(str::to_owned));
     notices.extend((!kind.can_read_back()).then(|| WRITE_ONLY_NOTICE.to_owned()));
     notices.extend(
         kind.takes_effect().map(|effect| format!("a write does not switch an application. {effect}")),
     );
     Ok(())
-}
-
-/// Whether one of the credential's keys in this store has the user name.
-fn has_username_key(published: &Publication, placement: &StorePlacement) -> bool {
-    let siblings = published.stores.iter().filter(|other| other.store.name == placement.store.name);
-    siblings.flat_map(|other| other.keys.values()).any(|source| source.contains("username"))
 }
 
 /// Describes a copy of the current or a previous password that no rotation replaces.
