@@ -7,7 +7,7 @@ rights:
 notes:
   - All tokens of the user count as the credential's. With `name_prefix`, only those whose names start with it do, and others are left alone.
   - If credentials share a user, no prefix may be the start of another, as `ci-` is of `ci-prod-`.
-  - A token with another name can still be adopted, but its last use does not hold the overlap.
+  - A token with another name can still be adopted.
   - Gitea's tokens do not expire. Older versions of Gitea do not report their last use.
 tested: {against: server, source: Gitea 1.25}
 

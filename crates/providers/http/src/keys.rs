@@ -12,6 +12,16 @@ use crate::{HttpProvider, requests::RequestSpec, scalar_to_string, verb::Request
 /// Maximum number of pages that `list` reads.
 const MAX_PAGES: u32 = 100;
 
+/// Which items of `list` to return.
+#[derive(Clone, Copy)]
+enum Selection<'a> {
+    All,
+    /// Those that match `where`.
+    Matching,
+    /// Those that match `where` and have this mark.
+    Marked(&'a str),
+}
+
 #[async_trait]
 impl KeyIssuer for HttpProvider {
     async fn issue_key(&self, issue: &IssueRequest<'_>) -> Result<IssuedKey, Fault> {
@@ -33,7 +43,14 @@ impl KeyIssuer for HttpProvider {
     }
 
     async fn list_keys(&self, account: &str) -> Result<Vec<KeyInfo>, Fault> {
-        self.list_pages(account, None).await
+        self.list_pages(account, Selection::Matching).await
+    }
+
+    async fn list_key_usage(&self, account: &str) -> Result<Option<Vec<KeyInfo>>, Fault> {
+        if self.request(RequestVerb::List)?.response.last_used.is_none() {
+            return Ok(None);
+        }
+        self.list_pages(account, Selection::All).await.map(Some)
     }
 
     /// If no item shows `{key}`, either the request has created nothing, or the list does not show names.
@@ -45,13 +62,13 @@ impl KeyIssuer for HttpProvider {
         if !self.request(RequestVerb::Issue)?.uses_placeholder("key") {
             return Ok(None);
         }
-        let marked = self.list_pages(account, Some(idempotency_key)).await?;
+        let marked = self.list_pages(account, Selection::Marked(idempotency_key)).await?;
         Ok((!marked.is_empty()).then(|| marked.into_iter().map(|key| key.id).collect()))
     }
 }
 
 impl HttpProvider {
-    async fn list_pages(&self, account: &str, mark: Option<&str>) -> Result<Vec<KeyInfo>, Fault> {
+    async fn list_pages(&self, account: &str, selection: Selection<'_>) -> Result<Vec<KeyInfo>, Fault> {
         let request = self.request(RequestVerb::List)?;
         let (mut keys, mut previous_body) = (Vec::new(), None);
         for page in 1..=MAX_PAGES {
@@ -60,7 +77,7 @@ impl HttpProvider {
                 .send_checked(request, &[("account", account), ("page", &page.to_string())])
                 .await?;
             let body: Value = reply.json()?;
-            let (item_count, matching) = self.parse_list_page(request, account, mark, &body)?;
+            let (item_count, matching) = self.parse_list_page(request, account, selection, &body)?;
             keys.extend(matching);
             if item_count == 0 || !request.uses_placeholder("page") {
                 return Ok(keys);
@@ -75,12 +92,12 @@ impl HttpProvider {
         Err(Fault::rejected(format!("`list`: there are more than {MAX_PAGES} pages")))
     }
 
-    /// Returns the number of items on a page, and the keys of the items that match `where` and have the mark.
+    /// Returns the number of items on a page, and the keys of the selected ones.
     fn parse_list_page(
         &self,
         request: &RequestSpec,
         account: &str,
-        mark: Option<&str>,
+        selection: Selection<'_>,
         body: &Value,
     ) -> Result<(usize, Vec<KeyInfo>), Fault> {
         let missing =
@@ -90,13 +107,18 @@ impl HttpProvider {
         let items = items.ok_or_else(|| missing(&format!("list at `{}`", pointers.items)))?;
         let mut matching = Vec::new();
         for item in items {
-            let mut is_match = mark.is_none_or(|mark| has_mark(item, mark));
+            let mut is_match = true;
             for (pointer, template) in &pointers.conditions {
                 let expected = self.client.fill_template(template, &[("account", account)])?;
                 is_match &=
                     item.pointer(pointer).and_then(scalar_to_string).is_some_and(|text| text == *expected);
             }
-            if is_match {
+            let is_selected = match selection {
+                Selection::All => item.pointer(&pointers.id).and_then(scalar_to_string).is_some(),
+                Selection::Matching => is_match,
+                Selection::Marked(mark) => is_match && has_mark(item, mark),
+            };
+            if is_selected {
                 let id = item.pointer(&pointers.id).and_then(scalar_to_string);
                 let id = id.ok_or_else(|| missing(&format!("id at `{}`", pointers.id)))?;
                 matching.push(KeyInfo {

@@ -376,6 +376,19 @@ impl KeyIssuer for RecipeProvider {
         self.select_keys(account, None, active).await
     }
 
+    async fn list_key_usage(&self, account: &str) -> Result<Option<Vec<KeyInfo>>, Fault> {
+        let list = self.connection.recipe.operation(Verb::List).filter(|list| list.last_used.is_some());
+        let Some(items) = list.and_then(|list| list.items.as_ref()) else { return Ok(None) };
+        let (mut run, mut keys) = (self.start(Verb::List, Some(account))?, Vec::new());
+        run.execute().await?;
+        for item in run.scope.list(items)? {
+            run.scope.set("item", item);
+            // An item that `where` excludes need not have the fields of a key.
+            keys.extend(self.read_key(&mut run, account).ok());
+        }
+        Ok(Some(keys))
+    }
+
     async fn identify_key(&self, account: &str, login: &Login) -> Result<Option<KeyInfo>, Fault> {
         // The principal is the account only as long as the key's id is unknown.
         let is_adoption = login.principal == account;

@@ -135,6 +135,7 @@ operations! {
         Reads find_marked_keys: FindMarkedKeys { account: &str as String, idempotency_key: &str as String }
             -> Result<Option<BTreeSet<String>>, Fault>;
         Reads list_active_keys: ActiveKeys { account: &str as String } -> Result<Option<BTreeSet<String>>, Fault>;
+        Reads list_key_usage: KeyUsage { account: &str as String } -> Result<Option<Vec<KeyInfo>>, Fault>;
     } with {
         fn removal_command(&self, account: &str, principal: &str) -> Option<String> {
             self.local_provider()?.issuer().removal_command(account, principal)

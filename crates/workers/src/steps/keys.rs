@@ -18,6 +18,7 @@ use super::{
 };
 use crate::{
     crash::crash_point,
+    remote::none_if_unknown,
     task::{OpenedVersion, RotationContext, StepTask},
 };
 
@@ -363,9 +364,17 @@ pub(super) async fn reported_activity(
     login: &Login,
     provider: &dyn Provider,
 ) -> Result<LoginActivity, Fault> {
+    let mut reports_use = rotation.last_used.is_some();
+    let find = |keys: Vec<KeyInfo>| keys.into_iter().find(|key| key.id == login.principal);
     for account in rotation.strategy.usernames() {
-        let keys = provider.issuer().list_keys(account).await?;
-        let Some(key) = keys.iter().find(|key| key.id == login.principal) else { continue };
+        let mut key = find(provider.issuer().list_keys(account).await?);
+        // The list's filter can hide a key that was adopted or renamed.
+        if key.is_none()
+            && let Some(keys) = none_if_unknown(provider.issuer().list_key_usage(account).await)?
+        {
+            (key, reports_use) = (find(keys), true);
+        }
+        let Some(key) = key else { continue };
         return Ok(match key.last_used {
             Some(used_at) if used_at > rotation.watched_since => {
                 LoginActivity::Active("the target reports recent use".to_owned())
@@ -374,6 +383,15 @@ pub(super) async fn reported_activity(
             None => LoginActivity::Unsupported,
         });
     }
-    // A key that was seen in use and is no longer listed has expired or was deleted.
-    Ok(if rotation.last_used.is_some() { LoginActivity::Idle } else { LoginActivity::Unsupported })
+    if !reports_use {
+        return Ok(LoginActivity::Unsupported);
+    }
+    // Only a refusal shows that a missing key has expired or was deleted.
+    match provider.probe(login).await {
+        Probe::Refused(_) => Ok(LoginActivity::Idle),
+        Probe::Unknown(fault) => Err(fault),
+        Probe::Live | Probe::Admitted(_) | Probe::Untestable(_) => Ok(LoginActivity::Active(
+            "its use is unknown, because the target neither lists nor refuses it".to_owned(),
+        )),
+    }
 }

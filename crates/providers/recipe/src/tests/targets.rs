@@ -318,13 +318,15 @@ async fn only_marked_keys_count_as_issued_and_adopted_keys_count_as_active() {
     let (_, text) = crate::CATALOG.iter().find(|(name, _)| *name == "gitea-access-token").unwrap();
     let tokens =
         r#"[{"id": 1, "name": "adopted"}, {"id": 2, "name": "r-app-2"}, {"id": 3, "name": "r-app-20"}]"#;
-    let server = ScriptedServer::start(&[(200, "x-total-count: 3", tokens); 2]);
+    let server = ScriptedServer::start(&[(200, "x-total-count: 3", tokens); 3]);
     let params = [("admin_user", "revolve"), ("name_prefix", "r-")];
     let provider = connect_to_text(&server, "gitea-access-token", text, &params);
     let marked = provider.issuer().find_marked_keys("app", "app-2").await.unwrap();
     assert_eq!(Vec::from_iter(marked.unwrap()), ["app/2"]);
     let active = provider.issuer().list_active_keys("app").await.unwrap();
     assert_eq!(Vec::from_iter(active.unwrap()), ["app/1", "app/2", "app/3"]);
+    let usage = provider.issuer().list_key_usage("app").await.unwrap();
+    assert_eq!(usage.unwrap()[0].id, "app/1");
 }
 
 #[tokio::test]

@@ -33,6 +33,10 @@ struct ServiceState {
     stale_probes: u32,
     loses_next_response: bool,
     last_used: Option<Time>,
+    /// A key that `list_keys` leaves out.
+    filtered: Option<String>,
+    /// What `list_key_usage` returns.
+    usage: Option<Vec<KeyInfo>>,
 }
 
 impl KeyService {
@@ -176,8 +180,13 @@ impl KeyIssuer for KeyService {
     }
 
     async fn list_keys(&self, _: &str) -> Result<Vec<KeyInfo>, Fault> {
-        let last_used = self.state().last_used;
-        Ok(self.ids().into_iter().map(|id| KeyInfo { last_used, ..id.into() }).collect())
+        let state = self.state();
+        let ids = state.keys.keys().filter(|id| state.filtered.as_ref() != Some(*id));
+        Ok(ids.map(|id| KeyInfo { last_used: state.last_used, ..id.clone().into() }).collect())
+    }
+
+    async fn list_key_usage(&self, _: &str) -> Result<Option<Vec<KeyInfo>>, Fault> {
+        Ok(self.state().usage.clone())
     }
 
     async fn find_marked_keys(&self, _: &str, mark: &str) -> Result<Option<BTreeSet<String>>, Fault> {
@@ -365,5 +374,31 @@ async fn steps_wait_for_a_declared_delay_and_no_longer() {
             StepSubject::Rotation(RotationContext { waited: Span::minutes(minutes), ..old.clone() });
         let outcome = trial.run_once(&trial.task(step, subject)).await;
         assert!(outcome.to_string().starts_with(expected), "{step:?} after {minutes} minutes: {outcome}");
+    }
+}
+
+#[tokio::test]
+async fn a_key_that_is_missing_from_the_list_is_kept_while_it_may_be_in_use() {
+    let used_at = |at| Some(vec![KeyInfo { last_used: Some(at), ..KeyInfo::from("key-1".to_owned()) }]);
+    for (usage, last_used, exists, expected) in [
+        (None, Some(Time(1)), true, "still in use"),
+        (None, Some(Time(1)), false, "done"),
+        (None, None, true, "done"),
+        (Some(Vec::new()), None, true, "still in use"),
+        (Some(Vec::new()), None, false, "done"),
+        (used_at(Time::MAX), None, true, "still in use"),
+        (used_at(Time(1)), None, true, "done"),
+    ] {
+        let service = KeyService::default();
+        let suite = service.suite();
+        let mut trial = TrialRotation::new(&suite);
+        trial.add_version().await.unwrap();
+        trial.add_version().await.unwrap();
+        service.state().filtered = Some("key-1".to_owned());
+        service.state().usage.clone_from(&usage);
+        service.state().keys.retain(|id, _| exists || id != "key-1");
+        let rotation = RotationContext { last_used, ..trial.rotation(None, &trial.versions[..1]) };
+        let outcome = trial.run_once(&trial.task(Step::Watch, StepSubject::Rotation(rotation))).await;
+        assert!(outcome.to_string().starts_with(expected), "{usage:?}, {last_used:?}, {exists}: {outcome}");
     }
 }

@@ -49,6 +49,12 @@ pub trait KeyIssuer: Send + Sync {
         Ok(None)
     }
 
+    /// Lists keys with their last use, including those that `list_keys` filters out. `None` if the target's list does not
+    /// show use.
+    async fn list_key_usage(&self, _account: &str) -> Result<Option<Vec<KeyInfo>>, Fault> {
+        Ok(None)
+    }
+
     /// The command that removes a key of `account` by hand, if there is one.
     fn removal_command(&self, _account: &str, _principal: &str) -> Option<String> {
         None
