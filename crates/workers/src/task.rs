@@ -122,6 +122,8 @@ pub struct ProofContext {
     pub expects_replacement: bool,
     /// A recent request for a key has an unknown outcome, so a key that no version records may be Revolve's.
     pub may_have_lost_key: bool,
+    /// The step is an ending that the cluster repeats if its outcome is unknown.
+    pub repeats_lost_ending: bool,
     /// A restore has lost the value that applications may still be using.
     pub is_current_lost: bool,
     /// The versions to retire whose values are erased, and that were found enabled again.

@@ -3,7 +3,10 @@
 use model::{
     State,
     evidence::{EndedLogin, VersionEvidence},
-    process::rotation::{Rotation, RotationOrder, RotationStage},
+    process::{
+        attempt::Job,
+        rotation::{Rotation, RotationOrder, RotationStage},
+    },
     resource::credential::{Credential, Version},
 };
 use workers::task::{ProofContext, RotationContext, SurvivorDoubt};
@@ -31,6 +34,7 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
         revoked: revoked.map(|version| version.number).collect(),
         expects_replacement: open_rotation.is_some_and(|open| open.order == RotationOrder::RevokeFirst),
         may_have_lost_key: state.may_have_lost_key(rotation),
+        repeats_lost_ending: state.may_end_early(Job::Rotation(rotation.id)),
         is_current_lost: state.lost().get(&credential.name).is_some(),
         revived: revived.map(EndedLogin::from).collect(),
         recorded_rights: state.recorded_rights(&credential.name).cloned(),

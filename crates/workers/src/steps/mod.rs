@@ -51,13 +51,16 @@ pub use internal::is_internal;
 pub use key_lookup::{KeyMatchError, find_adopted_key, read_key_times};
 use model::{
     process::attempt::{FailureClass, Step, StepFailure, StepOutcome, UnfinishedStep},
-    resource::target::{SecretPolicy, Target},
+    resource::{
+        credential::Strategy,
+        target::{SecretPolicy, Target},
+    },
     time::Span,
 };
 pub use places::list_places;
 use provider_sdk::{
     Capabilities, ClosedSessions, Effect, Fault, KeyRules, Login, Material, NodeSettings, Password, Provider,
-    store::Store, target,
+    ValueOrigin, store::Store, target,
 };
 use rand::{
     RngExt as _,
@@ -218,10 +221,25 @@ const fn max_retry_delay(class: FailureClass) -> Span {
     }
 }
 
-/// Converts a fault to an outcome. Only an install can have an unknown outcome.
+/// Whether a failed retirement has sent a request that got no response, and that would end the replacement if it arrived
+/// late. A request to delete an issued key names only that key.
+fn may_end_replacement(task: &StepTask, tools: &dyn StepTools, fault: &Fault) -> bool {
+    let StepSubject::Rotation(rotation) = &task.subject else { return false };
+    let is_by_id = matches!(rotation.strategy, Strategy::Overlapping { .. })
+        && tools.capabilities(&task.target).is_ok_and(|it| it.origin == ValueOrigin::Issued);
+    rotation.proof.repeats_lost_ending
+        && rotation.ring.is_none()
+        && fault.class == FailureClass::Unreachable
+        && !is_by_id
+}
+
+/// Converts a fault to an outcome. Only an install or a retirement can have an unknown outcome.
 fn failure_outcome(task: &StepTask, tools: &dyn StepTools, fault: Fault) -> StepOutcome {
     match (task.step, fault.effect) {
         (Step::Install, Effect::Unknown) => StepOutcome::Unknown { message: fault.message.into() },
+        (Step::Retire, Effect::Unknown) if may_end_replacement(task, tools, &fault) => {
+            StepOutcome::Unknown { message: fault.message.into() }
+        }
         _ => StepOutcome::Failed {
             retry_after: retry_delay(task, tools, fault.class),
             failure: StepFailure {

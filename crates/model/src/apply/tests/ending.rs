@@ -3,7 +3,10 @@
 use super::{
     Machine,
     lease::done,
-    machine::{adopt, alternating, begin, consumer, credential, failed, revoke, schedule, single, target},
+    machine::{
+        adopt, alternating, begin, consumer, credential, failed, probed, revoke, schedule, single, target,
+        unknown,
+    },
     name,
 };
 use crate::{
@@ -17,7 +20,7 @@ use crate::{
     outcome::CommandEffect,
     process::{
         WorkPriority,
-        attempt::{FailureClass, Job, Step, StepOutcome, UnfinishedStep},
+        attempt::{FailureClass, Job, Liveness, Step, StepOutcome, UnfinishedStep},
     },
     refusal::Code,
     resource::credential::Strategy,
@@ -185,6 +188,44 @@ fn an_ending_does_not_wait_for_a_failed_install_that_may_still_arrive() {
             } else {
                 machine.refused(Code::NotYet, begin(job, Step::Retire));
             }
+        }
+    }
+}
+
+#[test]
+fn a_replacement_waits_for_a_retirement_that_may_still_arrive() {
+    for strategy in [single(), alternating()] {
+        let mut machine = estate(strategy, Level::SIXTH);
+        let job @ Job::Rotation(id) = leak(&mut machine, "orders-db") else { unreachable!() };
+        let fence = machine.begin(job, Step::Retire);
+        let deadline = machine.rotation(id).progress.attempt.unwrap().deadline;
+        machine.finish(job, fence, unknown());
+        check_is_ended_twice(&mut machine, id, deadline);
+    }
+}
+
+#[test]
+fn the_next_rotation_allows_for_an_install_of_a_finished_one_that_may_still_arrive() {
+    for is_revoked in [true, false] {
+        let mut machine = estate(single(), Level::SIXTH);
+        let first = machine.trigger();
+        let job = Job::Rotation(first);
+        machine.perform(first, &[Step::Prepare]);
+        let fence = machine.begin(job, Step::Install);
+        let deadline = machine.rotation(first).progress.attempt.unwrap().deadline;
+        machine.finish(job, fence, unknown());
+        machine.attempt(job, Step::Probe, probed(Liveness::Refused));
+        machine.wait_for_retry(first);
+        machine.run(first);
+        assert!(machine.stage(first).is_terminal());
+        if is_revoked {
+            let Job::Rotation(next) = leak(&mut machine, "orders-db") else { unreachable!() };
+            check_is_ended_twice(&mut machine, next, deadline);
+        } else {
+            let next = machine.trigger();
+            machine.refused(Code::NotYet, begin(Job::Rotation(next), Step::Prepare));
+            machine.wait_until(deadline);
+            machine.perform(next, &[Step::Prepare]);
         }
     }
 }

@@ -2,9 +2,10 @@
 //! feature level 6 on.
 //!
 //! That attempt could bring the value back, or end its replacement. So the value is ended at once, and again after the
-//! attempt's deadline. Only then is it tested and replaced.
+//! attempt's deadline. Only then is it tested and replaced. The attempt may be one of the ending itself, or an install of a
+//! rotation that has already finished.
 
-use super::{Rotation, RotationStage};
+use super::{Rotation, RotationOrder, RotationStage};
 use crate::{
     State,
     level::Level,
@@ -12,10 +13,14 @@ use crate::{
     note::note,
     process::{
         Job,
-        attempt::{Attempt, Step},
+        attempt::{Attempt, Step, StepOutcome},
     },
-    time::Time,
+    resource::credential::Strategy,
+    time::{Span, Time},
 };
+
+/// The longest pause before an ending whose outcome is unknown is tried again.
+const MAX_ENDING_BACKOFF: Span = Span::seconds(15);
 
 impl State {
     /// Whether the job's ending waits for the outcome of this cancelled attempt, and could begin without it.
@@ -80,6 +85,49 @@ impl State {
         }
     }
 
+    /// Has an ending repeated after the deadline of `attempt`, if that may still take effect. Must be called after
+    /// `outcome` has changed the retry state.
+    pub(super) fn await_lost_ending(
+        &self,
+        rotation: &mut Rotation,
+        attempt: Option<&Attempt>,
+        outcome: &StepOutcome,
+    ) {
+        let Some(attempt) = attempt.filter(|attempt| attempt.step == Step::Retire) else { return };
+        if !matches!(outcome, StepOutcome::Unknown { .. }) || !self.may_end_early(Job::Rotation(rotation.id))
+        {
+            return;
+        }
+        if attempt.deadline > self.now() {
+            rotation.retire_again_at = rotation.retire_again_at.max(Some(attempt.deadline));
+        }
+        let retry = &mut rotation.progress.retry;
+        retry.not_before = retry.not_before.min(self.now().plus(MAX_ENDING_BACKOFF));
+    }
+
+    /// Makes a new rotation allow for an install of an earlier one whose request may still arrive.
+    pub(super) fn await_earlier_install(&self, rotation: &mut Rotation) {
+        if self.level() < Level::SIXTH || rotation.ring.is_some() {
+            return;
+        }
+        let ended =
+            self.index.ended_rotations_of(&rotation.credential).filter_map(|id| self.rotations().get(&id));
+        let deadline = ended
+            .filter(|earlier| earlier.progress.retry.settled_by > self.now())
+            .filter(|earlier| earlier.history.iter().any(|entry| entry.stage == RotationStage::Uncertain))
+            .map(|earlier| earlier.progress.retry.settled_by)
+            .max();
+        let Some(deadline) = deadline else { return };
+        rotation.progress.retry.settled_by = deadline;
+        let strategy = self.credentials().get(&rotation.credential).map(|credential| &credential.strategy);
+        if rotation.order != RotationOrder::OverlapFirst {
+            rotation.retire_again_at = Some(deadline);
+        } else if matches!(strategy, Some(Strategy::SingleUser { .. })) {
+            // The late request would overwrite the next password.
+            rotation.progress.retry.not_before = deadline;
+        }
+    }
+
     /// Returns the stage to enter: `retire` if an early ending is done and has to be repeated, and otherwise `next`.
     pub(super) fn repeat_early_ending(&self, rotation: &mut Rotation, next: RotationStage) -> RotationStage {
         // A key ring replaces its key before the proof.
@@ -115,7 +163,9 @@ impl State {
         }
     }
 
-    fn may_end_early(&self, job: Job) -> bool {
+    /// Whether the job's step is an ending that is repeated after an attempt with an unknown outcome.
+    #[must_use]
+    pub fn may_end_early(&self, job: Job) -> bool {
         if self.level() < Level::SIXTH {
             return false;
         }

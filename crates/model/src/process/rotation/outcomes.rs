@@ -111,6 +111,7 @@ impl State {
             self.rotation_retry(&rotation, outcome, next)
         }
         .with_uncertain_until(attempt.as_ref(), outcome);
+        self.await_lost_ending(&mut rotation, attempt.as_ref(), outcome);
         if matches!(event, RotationEvent::StillLive { .. } | RotationEvent::PlaceUnreachable) {
             rotation.failed_retirements = rotation.failed_retirements.saturating_add(1);
             if next == RotationStage::Retire {

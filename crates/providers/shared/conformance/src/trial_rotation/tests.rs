@@ -32,6 +32,7 @@ struct ServiceState {
     /// This many logins still get the result from before the last change.
     stale_probes: u32,
     loses_next_response: bool,
+    times_out_retiring: bool,
     last_used: Option<Time>,
     /// A key that `list_keys` leaves out.
     filtered: Option<String>,
@@ -144,6 +145,9 @@ impl Provider for KeyService {
         let id = &request.login.principal;
         if self.rules.keeps_last && self.ids() == [id.as_str()] {
             return Err(Fault::rejected("it is the last key"));
+        }
+        if std::mem::take(&mut self.state().times_out_retiring) {
+            return Err(Fault::response_lost("timed out"));
         }
         self.state().keys.remove(id);
         Ok(String::new())
@@ -400,5 +404,23 @@ async fn a_key_that_is_missing_from_the_list_is_kept_while_it_may_be_in_use() {
         let rotation = RotationContext { last_used, ..trial.rotation(None, &trial.versions[..1]) };
         let outcome = trial.run_once(&trial.task(Step::Watch, StepSubject::Rotation(rotation))).await;
         assert!(outcome.to_string().starts_with(expected), "{usage:?}, {last_used:?}, {exists}: {outcome}");
+    }
+}
+
+#[tokio::test]
+async fn a_retirement_without_a_response_is_unknown_if_it_could_end_the_replacement() {
+    for service in [KeyService::default(), in_place(false)] {
+        let suite = service.suite();
+        let mut trial = TrialRotation::new(&suite);
+        trial.add_version().await.unwrap();
+        service.state().times_out_retiring = true;
+        let mut rotation = trial.rotation(None, &trial.versions);
+        rotation.proof.repeats_lost_ending = true;
+        let outcome = trial.run_once(&trial.task(Step::Retire, StepSubject::Rotation(rotation))).await;
+        assert_eq!(
+            matches!(outcome, StepOutcome::Unknown { .. }),
+            service.rules.replaces_in_place,
+            "{outcome}"
+        );
     }
 }
