@@ -7,7 +7,7 @@ use model::{
     name::{CredentialName, GrantId},
     process::attempt::{PlaceObservation, PlaceStatus, PlaceholderKey, Step},
     resource::{credential::Strategy, permissions::LeasePermissions, target::Target},
-    sealed::Ciphertext,
+    sealed::{Ciphertext, Fingerprint},
     time::{Span, Time},
 };
 use provider_sdk::{Fault, KeyRights, Login, Material, bundle::Bundle, key_ring::KeyRing};
@@ -122,6 +122,8 @@ pub struct ProofContext {
     pub expects_replacement: bool,
     /// A recent request for a key has an unknown outcome, so a key that no version records may be Revolve's.
     pub may_have_lost_key: bool,
+    /// For `Install`: the credential's other versions, whose values the target must not issue again.
+    pub earlier_values: Vec<EarlierValue>,
     /// The step is an ending that the cluster repeats if its outcome is unknown.
     pub repeats_lost_ending: bool,
     /// A restore has lost the value that applications may still be using.
@@ -176,6 +178,15 @@ pub struct ProofContext {
     pub dropped_roots: Vec<String>,
     /// The certificates, as `CREDENTIAL@VERSION`, that need a root which is about to leave the trust bundle.
     pub root_needed_by: Vec<String>,
+}
+
+/// Identifies the value of a version, even if that is erased.
+#[derive(Clone, Debug)]
+pub struct EarlierValue {
+    pub version: u32,
+    /// Whether applications may still use it.
+    pub is_live: bool,
+    pub fingerprints: Vec<Fingerprint>,
 }
 
 /// Why the version that stays in use may not work.

@@ -9,7 +9,7 @@ use model::{
     },
     resource::credential::{Credential, Version},
 };
-use workers::task::{ProofContext, RotationContext, SurvivorDoubt};
+use workers::task::{EarlierValue, ProofContext, RotationContext, SurvivorDoubt};
 
 use super::{SecretCipher, TaskError, build_publication};
 
@@ -34,6 +34,7 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
         revoked: revoked.map(|version| version.number).collect(),
         expects_replacement: open_rotation.is_some_and(|open| open.order == RotationOrder::RevokeFirst),
         may_have_lost_key: state.may_have_lost_key(rotation),
+        earlier_values: earlier_values(state, rotation),
         repeats_lost_ending: state.may_end_early(Job::Rotation(rotation.id)),
         is_current_lost: state.lost().get(&credential.name).is_some(),
         revived: revived.map(EndedLogin::from).collect(),
@@ -69,6 +70,21 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
         started_ago: state.now().since(rotation.started),
         verified_age: in_use.filter(|old| old.verified.is_some()).map(|old| state.now().since(old.created)),
     }
+}
+
+fn earlier_values(state: &State, rotation: &Rotation) -> Vec<EarlierValue> {
+    if rotation.stage != RotationStage::Install {
+        return Vec::new();
+    }
+    let others =
+        state.versions_of(&rotation.credential).filter(|version| Some(version.number) != rotation.to);
+    others
+        .map(|version| EarlierValue {
+            version: version.number,
+            is_live: version.state.is_live(),
+            fingerprints: state.version_fingerprints(&rotation.credential, version.number),
+        })
+        .collect()
 }
 
 fn survivor_doubt(state: &State, credential: &Credential, rotation: &Rotation) -> Option<SurvivorDoubt> {

@@ -12,7 +12,7 @@ use provider_sdk::{
 };
 
 use super::{
-    StepTools, own_keys, publish, rights,
+    StepTools, own_keys, publish, reissued, rights,
     rotation::{bundle, candidate, next_user, preflight_requirements, retire_request, without_effect},
     wait_for_delay,
 };
@@ -225,9 +225,10 @@ pub(super) async fn issue(
         None => fault,
     })?;
     crash_point!("install.issued");
+    let sealed = task.seal(&login.material, &associated::version(&rotation.credential, reserved.number))?;
+    Box::pin(reissued::check_is_new(task, rotation, (&login, &sealed), provider)).await?;
     // If this fails, the new key stays unrecorded, as after a lost response.
     retire_by_id(last_key.as_slice(), provider).await.map_err(Fault::response_lost)?;
-    let sealed = task.seal(&login.material, &associated::version(&rotation.credential, reserved.number))?;
     deleted_keys.extend(last_key.filter(|id| !rotation.recorded_principals.contains(id)));
     Ok(StepOutcome::Issued { principal: login.principal, sealed, expires, deleted_keys })
 }

@@ -26,6 +26,7 @@ mod proof;
 mod proxy;
 mod publish;
 mod readers;
+mod reissued;
 mod revived;
 mod rights;
 mod rollback;

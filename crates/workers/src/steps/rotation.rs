@@ -14,8 +14,8 @@ use provider_sdk::{
 use super::{
     StepTools, certificate, done, inherited, join_notes, keys,
     lost_value::{self, UserChoice},
-    no_such_step, open_sessions, own_keys, placeholder, places, proof, proxy, publish, readers, retry_delay,
-    rollback, steady, wait_for_delay, watch,
+    no_such_step, open_sessions, own_keys, placeholder, places, proof, proxy, publish, readers, reissued,
+    retry_delay, rollback, steady, wait_for_delay, watch,
 };
 use crate::{
     crash::crash_point,
@@ -348,6 +348,16 @@ async fn retire(
             continue;
         }
         let request = retire_request(rotation, version);
+        if origin == ValueOrigin::Issued
+            && let Some(survivor) = rotation.survivor.as_ref().filter(|it| it.number > version.number)
+            && reissued::shares_key_id(rotation, &version.login, &survivor.login)
+        {
+            notes.push(format!(
+                "kept `{}`, which is now version {}",
+                survivor.login.principal, survivor.number
+            ));
+            continue;
+        }
         notes.push(match disables_admin(task, &request) {
             true => spare_admin(&version.login, provider).await?,
             false if rules.replaces_in_place => {

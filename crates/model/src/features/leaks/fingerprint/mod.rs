@@ -102,6 +102,13 @@ impl State {
             .map(|subject| self.match_of(subject))
     }
 
+    /// The fingerprints of a version's secrets. They outlive its value.
+    #[must_use]
+    pub fn version_fingerprints(&self, credential: &CredentialName, number: u32) -> Vec<Fingerprint> {
+        let row = self.fingerprints().get(&LeakSubject::Version(credential.clone(), number));
+        row.map(|row| row.values.clone()).unwrap_or_default()
+    }
+
     pub(crate) fn match_of(&self, subject: &LeakSubject) -> FingerprintMatch {
         let status = if self.has_subject_row(subject) { ValueStatus::Stored } else { ValueStatus::Removed };
         FingerprintMatch { subject: subject.clone(), status }

@@ -3,13 +3,17 @@
 use std::{collections::BTreeSet, sync::Mutex};
 
 use async_trait::async_trait;
-use model::resource::{credential::Strategy, target::SecretPolicy};
+use model::{
+    resource::{credential::Strategy, target::SecretPolicy},
+    sealed::Fingerprint,
+};
 use provider_registry as _;
 use provider_sdk::{
     Capabilities, ClosedSessions, Fault, InstallRequest, IssueRequest, IssuedKey, KeyInfo, KeyIssuer,
     KeyRules, Password, PreflightIssue, Provider, Requirements, RetireRequest, store::Store,
 };
-use workers::{StepTools, placement::StorePlacement};
+use secrecy::SecretString;
+use workers::{Seal, StepTools, placement::StorePlacement, seal::SealError, task::EarlierValue};
 
 use super::*;
 
@@ -33,6 +37,8 @@ struct ServiceState {
     stale_probes: u32,
     loses_next_response: bool,
     times_out_retiring: bool,
+    /// What the next request for a key returns instead of a new one.
+    next_key: Option<Login>,
     last_used: Option<Time>,
     /// A key that `list_keys` leaves out.
     filtered: Option<String>,
@@ -167,6 +173,11 @@ impl KeyIssuer for KeyService {
     async fn issue_key(&self, request: &IssueRequest<'_>) -> Result<IssuedKey, Fault> {
         if self.rules.max_keys == Some(self.ids().len()) {
             return Err(Fault::rejected("too many keys"));
+        }
+        let next_key = self.state().next_key.take();
+        if let Some(login) = next_key {
+            self.state().keys.insert(login.principal.clone(), login.password().to_owned());
+            return Ok(login.into());
         }
         if self.rules.rotates_itself {
             let id = self.id_of(request.current.unwrap()).expect("a replaced token is not rotated again");
@@ -422,5 +433,67 @@ async fn a_retirement_without_a_response_is_unknown_if_it_could_end_the_replacem
             service.rules.replaces_in_place,
             "{outcome}"
         );
+    }
+}
+
+#[tokio::test]
+async fn a_rotation_stops_if_the_service_returns_the_key_in_use() {
+    for (service, id) in
+        [(KeyService::default(), "key-1"), (KeyService::default(), "copy"), (in_place(false), "app")]
+    {
+        let suite = service.suite();
+        let mut trial = TrialRotation::new(&suite);
+        trial.add_version().await.unwrap();
+        let in_use = trial.versions[0].login.clone();
+        service.state().next_key = Some(Login::new(id, in_use.material));
+        let error = trial.add_version().await.unwrap_err().to_string();
+        assert!(error.contains("value of version 1"), "{error}");
+        assert!(service.ids().contains(&in_use.principal));
+    }
+}
+
+#[tokio::test]
+async fn a_new_value_under_the_old_id_is_not_deleted_with_the_old_one() {
+    let service = KeyService::default();
+    let suite = service.suite();
+    let mut trial = TrialRotation::new(&suite);
+    trial.add_version().await.unwrap();
+    service.state().next_key = Some(Login::new("key-1", Password::generate(&SecretPolicy::default())));
+    trial.add_version().await.unwrap();
+    trial.retire_previous().await.unwrap();
+    assert_eq!(service.ids(), ["key-1"]);
+}
+
+/// Uses the first bytes of a value as its fingerprint.
+#[derive(Debug)]
+struct FingerprintingKey(DataKey);
+
+impl Seal for FingerprintingKey {
+    fn seal(&self, plaintext: &SecretString, associated: &[u8]) -> Result<Ciphertext, SealError> {
+        Ok(self.0.seal(plaintext, associated)?.with_fingerprints(&[fingerprint(plaintext.expose_secret())]))
+    }
+}
+
+fn fingerprint(text: &str) -> Fingerprint {
+    Fingerprint(text.as_bytes()[..Fingerprint::BYTES].try_into().unwrap())
+}
+
+#[tokio::test]
+async fn an_earlier_value_that_the_service_issues_again_is_refused_and_deleted_unless_it_is_live() {
+    for is_live in [false, true] {
+        let service = KeyService::default();
+        let suite = service.suite();
+        let mut trial = TrialRotation::new(&suite);
+        let earlier = Login::new("again", Password::generate(&SecretPolicy::default()));
+        let candidate = trial.prepare().await.unwrap();
+        let mut rotation = trial.rotation(Some(&candidate), &[]);
+        let fingerprints = vec![fingerprint(earlier.password())];
+        rotation.proof.earlier_values = vec![EarlierValue { version: 7, is_live, fingerprints }];
+        service.state().next_key = Some(earlier);
+        let mut task = trial.task(Step::Install, StepSubject::Rotation(rotation));
+        task.key = Arc::new(FingerprintingKey(DataKey::generate(1)));
+        let outcome = trial.run_once(&task).await;
+        assert!(outcome.to_string().contains("value of version 7"), "{outcome}");
+        assert_eq!(service.ids() == ["again"], is_live);
     }
 }
