@@ -86,6 +86,18 @@ fn a_manual_abort_never_asks_to_disable_the_value_in_use() {
 }
 
 #[test]
+fn a_manual_abort_keeps_a_published_value_that_no_consumer_is_declared_for() {
+    let mut machine = manual_machine();
+    let id = machine.trigger();
+    let reserved = StepOutcome::Reserved { principal: "shop".into(), foreign_keys: Vec::new() };
+    machine.attempt(Job::Rotation(id), Step::Prepare, reserved);
+    machine.ok(confirm(id, Some("key-2")));
+    machine.perform(id, &[Step::Publish]);
+    machine.ok(AbortRotation { id, reason: "mistyped".into() });
+    assert_instruction(&machine, "do not disable the new one yet");
+}
+
+#[test]
 fn a_person_checks_the_gate_before_disabling_the_old_value() {
     let (mut machine, id) = published_to_gate();
     finish_overlap(&mut machine, id);

@@ -69,14 +69,12 @@ impl State {
         do_both_work && may_have_switched()
     }
 
-    /// Whether an application that is no consumer may have read a published version from Revolve itself. At a manual
-    /// target, the person who rolls back decides when that version ends.
+    /// Whether an application that is no consumer may have read a published version from Revolve itself.
     fn may_have_undeclared_readers(&self, credential: &Credential) -> bool {
         if self.level() < Level::SIXTH {
             return false;
         }
         credential.settings.access_for.is_none()
-            && self.targets().get(&credential.target).is_some_and(|target| !target.is_manual())
     }
 
     /// Whether a consumer's replicas can switch back one at a time although the credential has only one user. That is
