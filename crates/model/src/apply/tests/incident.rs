@@ -143,6 +143,16 @@ fn a_repeated_report_can_only_escalate() {
 }
 
 #[test]
+fn an_incident_says_why_its_revocation_fails() {
+    let mut machine = machine();
+    machine.report_leak(version(1), Revoke);
+    let job = Job::Rotation(machine.running_rotation());
+    machine.attempt(job, Step::Retire, failed(FailureClass::WrongCredential, Span(0)));
+    let detail = machine.leak_progress().detail;
+    assert!(detail.ends_with("the last attempt failed: it failed"), "{detail}");
+}
+
+#[test]
 fn the_timeline_outlives_the_rows_that_it_came_from() {
     let mut machine = machine();
     machine.report_leak(version(1), Revoke);

@@ -299,7 +299,11 @@ impl State {
                 responding("waiting for a gate to refuse it")
             }
             _ if self.is_refused_so_far(&leak.found) => responding(REFUSED_SO_FAR),
-            _ if status == SecretStatus::Ending => responding("waiting for the target to refuse it"),
+            _ if status == SecretStatus::Ending => {
+                let failure = rotation.and_then(|rotation| rotation.progress.retry.last_failure.as_ref());
+                let cause = failure.map(|it| format!("; the last attempt failed: {}", it.message.describe()));
+                responding(&format!("waiting for the target to refuse it{}", cause.unwrap_or_default()))
+            }
             _ if leak.replacement.is_none() => responding("waiting for the replacement"),
             _ => responding("waiting for its users to switch"),
         }
