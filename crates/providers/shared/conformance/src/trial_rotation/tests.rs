@@ -3,13 +3,17 @@
 use std::{collections::BTreeSet, sync::Mutex};
 
 use async_trait::async_trait;
-use model::resource::{credential::Strategy, target::SecretPolicy};
+use model::{
+    resource::{credential::Strategy, target::SecretPolicy},
+    sealed::Fingerprint,
+};
 use provider_registry as _;
 use provider_sdk::{
     Capabilities, ClosedSessions, Fault, InstallRequest, IssueRequest, IssuedKey, KeyInfo, KeyIssuer,
     KeyRules, Password, PreflightIssue, Provider, Requirements, RetireRequest, store::Store,
 };
-use workers::{StepTools, placement::StorePlacement};
+use secrecy::SecretString;
+use workers::{Seal, StepTools, placement::StorePlacement, seal::SealError, task::EarlierValue};
 
 use super::*;
 
@@ -32,7 +36,14 @@ struct ServiceState {
     /// This many logins still get the result from before the last change.
     stale_probes: u32,
     loses_next_response: bool,
+    times_out_retiring: bool,
+    /// What the next request for a key returns instead of a new one.
+    next_key: Option<Login>,
     last_used: Option<Time>,
+    /// A key that `list_keys` leaves out.
+    filtered: Option<String>,
+    /// What `list_key_usage` returns.
+    usage: Option<Vec<KeyInfo>>,
 }
 
 impl KeyService {
@@ -141,6 +152,9 @@ impl Provider for KeyService {
         if self.rules.keeps_last && self.ids() == [id.as_str()] {
             return Err(Fault::rejected("it is the last key"));
         }
+        if std::mem::take(&mut self.state().times_out_retiring) {
+            return Err(Fault::response_lost("timed out"));
+        }
         self.state().keys.remove(id);
         Ok(String::new())
     }
@@ -160,6 +174,11 @@ impl KeyIssuer for KeyService {
         if self.rules.max_keys == Some(self.ids().len()) {
             return Err(Fault::rejected("too many keys"));
         }
+        let next_key = self.state().next_key.take();
+        if let Some(login) = next_key {
+            self.state().keys.insert(login.principal.clone(), login.password().to_owned());
+            return Ok(login.into());
+        }
         if self.rules.rotates_itself {
             let id = self.id_of(request.current.unwrap()).expect("a replaced token is not rotated again");
             self.state().keys.remove(&id);
@@ -176,8 +195,13 @@ impl KeyIssuer for KeyService {
     }
 
     async fn list_keys(&self, _: &str) -> Result<Vec<KeyInfo>, Fault> {
-        let last_used = self.state().last_used;
-        Ok(self.ids().into_iter().map(|id| KeyInfo { last_used, ..id.into() }).collect())
+        let state = self.state();
+        let ids = state.keys.keys().filter(|id| state.filtered.as_ref() != Some(*id));
+        Ok(ids.map(|id| KeyInfo { last_used: state.last_used, ..id.clone().into() }).collect())
+    }
+
+    async fn list_key_usage(&self, _: &str) -> Result<Option<Vec<KeyInfo>>, Fault> {
+        Ok(self.state().usage.clone())
     }
 
     async fn find_marked_keys(&self, _: &str, mark: &str) -> Result<Option<BTreeSet<String>>, Fault> {
@@ -365,5 +389,111 @@ async fn steps_wait_for_a_declared_delay_and_no_longer() {
             StepSubject::Rotation(RotationContext { waited: Span::minutes(minutes), ..old.clone() });
         let outcome = trial.run_once(&trial.task(step, subject)).await;
         assert!(outcome.to_string().starts_with(expected), "{step:?} after {minutes} minutes: {outcome}");
+    }
+}
+
+#[tokio::test]
+async fn a_key_that_is_missing_from_the_list_is_kept_while_it_may_be_in_use() {
+    let used_at = |at| Some(vec![KeyInfo { last_used: Some(at), ..KeyInfo::from("key-1".to_owned()) }]);
+    for (usage, last_used, exists, expected) in [
+        (None, Some(Time(1)), true, "still in use"),
+        (None, Some(Time(1)), false, "done"),
+        (None, None, true, "done"),
+        (Some(Vec::new()), None, true, "still in use"),
+        (Some(Vec::new()), None, false, "done"),
+        (used_at(Time::MAX), None, true, "still in use"),
+        (used_at(Time(1)), None, true, "done"),
+    ] {
+        let service = KeyService::default();
+        let suite = service.suite();
+        let mut trial = TrialRotation::new(&suite);
+        trial.add_version().await.unwrap();
+        trial.add_version().await.unwrap();
+        service.state().filtered = Some("key-1".to_owned());
+        service.state().usage.clone_from(&usage);
+        service.state().keys.retain(|id, _| exists || id != "key-1");
+        let rotation = RotationContext { last_used, ..trial.rotation(None, &trial.versions[..1]) };
+        let outcome = trial.run_once(&trial.task(Step::Watch, StepSubject::Rotation(rotation))).await;
+        assert!(outcome.to_string().starts_with(expected), "{usage:?}, {last_used:?}, {exists}: {outcome}");
+    }
+}
+
+#[tokio::test]
+async fn a_retirement_without_a_response_is_unknown_if_it_could_end_the_replacement() {
+    for service in [KeyService::default(), in_place(false)] {
+        let suite = service.suite();
+        let mut trial = TrialRotation::new(&suite);
+        trial.add_version().await.unwrap();
+        service.state().times_out_retiring = true;
+        let mut rotation = trial.rotation(None, &trial.versions);
+        rotation.proof.repeats_lost_ending = true;
+        let outcome = trial.run_once(&trial.task(Step::Retire, StepSubject::Rotation(rotation))).await;
+        assert_eq!(
+            matches!(outcome, StepOutcome::Unknown { .. }),
+            service.rules.replaces_in_place,
+            "{outcome}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_rotation_stops_if_the_service_returns_the_key_in_use() {
+    for (service, id) in
+        [(KeyService::default(), "key-1"), (KeyService::default(), "copy"), (in_place(false), "app")]
+    {
+        let suite = service.suite();
+        let mut trial = TrialRotation::new(&suite);
+        trial.add_version().await.unwrap();
+        let in_use = trial.versions[0].login.clone();
+        service.state().next_key = Some(Login::new(id, in_use.material));
+        let error = trial.add_version().await.unwrap_err().to_string();
+        assert!(error.contains("value of version 1"), "{error}");
+        assert!(service.ids().contains(&in_use.principal));
+    }
+}
+
+#[tokio::test]
+async fn a_new_value_under_the_old_id_is_not_deleted_with_the_old_one() {
+    let service = KeyService::default();
+    let suite = service.suite();
+    let mut trial = TrialRotation::new(&suite);
+    trial.add_version().await.unwrap();
+    service.state().next_key = Some(Login::new("key-1", Password::generate(&SecretPolicy::default())));
+    trial.add_version().await.unwrap();
+    trial.retire_previous().await.unwrap();
+    assert_eq!(service.ids(), ["key-1"]);
+}
+
+/// Uses the first bytes of a value as its fingerprint.
+#[derive(Debug)]
+struct FingerprintingKey(DataKey);
+
+impl Seal for FingerprintingKey {
+    fn seal(&self, plaintext: &SecretString, associated: &[u8]) -> Result<Ciphertext, SealError> {
+        Ok(self.0.seal(plaintext, associated)?.with_fingerprints(&[fingerprint(plaintext.expose_secret())]))
+    }
+}
+
+fn fingerprint(text: &str) -> Fingerprint {
+    Fingerprint(text.as_bytes()[..Fingerprint::BYTES].try_into().unwrap())
+}
+
+#[tokio::test]
+async fn an_earlier_value_that_the_service_issues_again_is_refused_and_deleted_unless_it_is_live() {
+    for is_live in [false, true] {
+        let service = KeyService::default();
+        let suite = service.suite();
+        let mut trial = TrialRotation::new(&suite);
+        let earlier = Login::new("again", Password::generate(&SecretPolicy::default()));
+        let candidate = trial.prepare().await.unwrap();
+        let mut rotation = trial.rotation(Some(&candidate), &[]);
+        let fingerprints = vec![fingerprint(earlier.password())];
+        rotation.proof.earlier_values = vec![EarlierValue { version: 7, is_live, fingerprints }];
+        service.state().next_key = Some(earlier);
+        let mut task = trial.task(Step::Install, StepSubject::Rotation(rotation));
+        task.key = Arc::new(FingerprintingKey(DataKey::generate(1)));
+        let outcome = trial.run_once(&task).await;
+        assert!(outcome.to_string().contains("value of version 7"), "{outcome}");
+        assert_eq!(service.ids() == ["again"], is_live);
     }
 }
