@@ -72,7 +72,13 @@ impl<'a, C: Connector> JobRun<'a, C> {
             })
             .await?;
             self.started.push(request);
-            values.push(CredentialValue::new(credential, secret));
+            let mut value = CredentialValue::new(credential, secret);
+            // The cluster assumes that a job has every key that had joined the ring before the job started.
+            if value.ring().is_some() {
+                let secret = retry_job_start(async || client.get_secret(get_secret.clone()).await).await?;
+                value = CredentialValue::new(credential, secret);
+            }
+            values.push(value);
         }
         Ok(values)
     }

@@ -9,8 +9,9 @@ use super::{
 use crate::{
     State,
     command::{
-        AbortRotation, Command, ConfirmRestore, LiftRevocation, LockIdentity, PutConsumer, PutCredential,
-        PutTarget, RaiseLevel, Receipt, ReleaseCredential, ReportReencryption, TakeTurn, WaiveReceipt,
+        AbortRotation, Command, ConfirmRestore, EndJob, LiftRevocation, LockIdentity, PutConsumer,
+        PutCredential, PutTarget, RaiseLevel, Receipt, ReleaseCredential, ReportReencryption, StartJob,
+        TakeTurn, WaiveReceipt,
     },
     feed::event::{
         EventKind::{CredentialRevoked, CredentialRotated, CredentialStaged},
@@ -158,6 +159,52 @@ fn each_phase_waits_for_its_consumers_without_a_deadline() {
     assert_eq!(machine.stage(id), Stage::Settled);
     assert_eq!(machine.feed(), [CredentialStaged, CredentialRotated, CredentialRevoked]);
     assert_eq!((machine.version(1).sealed, machine.version(1).refused), (None, None));
+}
+
+fn start_job(machine: &mut Machine, job: &str) {
+    let (credential, consumer) = (name("orders-db"), name("batch"));
+    machine.ok(StartJob { credential, name: name(job), consumer, version: None, ttl: Span::days(2) });
+}
+
+/// A job of the consumer `batch` has outlasted `jobWait`, and the consumer has acknowledged the staged key.
+fn distributing_with_job(policy: KeyRingPolicy, role: KeyRole, required: bool) -> (Machine, RotationId) {
+    let mut machine = without_consumers(policy);
+    machine.ok(PutConsumer { required, ..party("batch", role) });
+    start_job(&mut machine, "import");
+    let id = machine.trigger();
+    machine.wait(crate::caps::JOB_WAIT);
+    machine.perform(id, &[Step::Prepare, Step::Install]);
+    acknowledge(&mut machine, "batch");
+    (machine, id)
+}
+
+#[test]
+fn signers_switch_only_after_the_jobs_that_would_refuse_the_new_key() {
+    for policy in [TOKENS, JWKS, DATA, KeyRingPolicy::default()] {
+        for role in [KeyRole::Signer, KeyRole::Verifier, KeyRole::Both] {
+            for required in [false, true] {
+                let (mut machine, id) = distributing_with_job(policy, role, required);
+                machine.wait(CACHE);
+                start_job(&mut machine, "has-the-new-key");
+                assert_eq!(machine.stage(id) == Stage::Distribute, role.verifies(), "{policy:?} {role:?}");
+                let (credential, consumer) = (name("orders-db"), Some(name("batch")));
+                machine.ok(EndJob { credential, name: name("import"), consumer, reason: String::new() });
+                assert_eq!(machine.stage(id), Stage::Verify);
+            }
+        }
+    }
+}
+
+#[test]
+fn the_replacement_of_a_revoked_key_waits_for_no_job() {
+    for revoked in [1, 2] {
+        let (mut machine, id) = distributing_with_job(TOKENS, KeyRole::Verifier, true);
+        machine.ok(revoke_key(revoked, ReasonCode::KeyCompromise));
+        assert_eq!(machine.run(id)[0], Step::Retire);
+        acknowledge(&mut machine, "batch");
+        machine.run(id);
+        assert_eq!(machine.credential().current, Some(revoked + 1));
+    }
 }
 
 #[test]

@@ -1,17 +1,19 @@
 //! How a rotation waits for consumer jobs. Before it starts, it waits for at most the schedule's `jobWait`. Before it
 //! retires the old version, it waits for as long as the jobs run. It never delays retiring a revoked version.
+//! Before signers switch to a new key, it also waits for the verifiers' jobs that lack that key.
 
 use crate::{
     State,
     apply::refuse,
     caps,
     finding::Kind,
+    level::Level,
     name::{ConsumerName, CredentialName, RotationId},
     note::note,
     process::{
-        Job,
+        Job, JobProcess as _,
         consumer_job::ConsumerJob,
-        rotation::{Rotation, RotationCause, RotationStage},
+        rotation::{Rotation, RotationCause, RotationOrder, RotationStage},
     },
     refusal::{Code, Refusal},
     resource::{credential::Credential, schedule::OverlapEndAction},
@@ -26,6 +28,8 @@ impl State {
                 let current =
                     self.credentials().get(&job.credential).and_then(|credential| credential.current);
                 current == Some(job.version) && self.may_wait_for_jobs(rotation)
+            } else if rotation.stage == RotationStage::Distribute {
+                self.is_affected_by_key_switch(rotation, job)
             } else {
                 rotation.stage == RotationStage::Drain && self.is_affected_by_overlap_end(rotation, job)
             };
@@ -41,6 +45,20 @@ impl State {
     fn job_wait_deadline(&self, rotation: &Rotation) -> Time {
         let declared = self.schedule_of(&rotation.credential).map(|schedule| schedule.job_wait);
         rotation.started.plus(declared.filter(|wait| *wait > Span(0)).unwrap_or(caps::JOB_WAIT))
+    }
+
+    /// Whether `job` would refuse the new key. A job keeps the ring that it has read at its start, and its consumer's
+    /// acknowledgement says nothing about it. A rotation that a revocation or a leak depends on does not wait.
+    fn is_affected_by_key_switch(&self, rotation: &Rotation, job: &ConsumerJob) -> bool {
+        if self.level() < Level::SIXTH
+            || rotation.is_urgent()
+            || rotation.order != RotationOrder::OverlapFirst
+        {
+            return false;
+        }
+        let staged_at = rotation.staged_version().and(rotation.ring.as_ref()).and_then(|ring| ring.staged_at);
+        staged_at.is_none_or(|at| job.started <= at)
+            && self.consumers().get(&job.consumer).is_some_and(|it| it.key_role(&job.credential).verifies())
     }
 
     /// Whether ending the overlap would break `job`. A job on the new version is also affected if sessions are
@@ -71,16 +89,18 @@ impl State {
         }
     }
 
-    /// Must be called after `jobWait` may have changed.
+    /// Must be called after `jobWait` or the rotation's cause may have changed.
     pub(crate) fn recheck_job_wait(&mut self, credential: &CredentialName) {
         let rotation = self
             .credentials()
             .get(credential)
             .and_then(|credential| self.rotations().get(&credential.rotation?));
-        if let Some(id) =
-            rotation.filter(|rotation| rotation.stage == RotationStage::Prepare).map(|rotation| rotation.id)
-        {
-            self.update_job_wait(id);
+        let may_change = |rotation: &&Rotation| {
+            rotation.stage == RotationStage::Prepare
+                || (rotation.stage == RotationStage::Distribute && rotation.job_wait_until.is_some())
+        };
+        if let Some(id) = rotation.filter(may_change).map(|rotation| rotation.id) {
+            self.recheck_rotation_waits(id);
         }
     }
 

@@ -216,7 +216,10 @@ fn check_rotations(before: &State, after: &State, command: &Command) {
         }
         assert!(
             new.job_wait_until.is_none()
-                || matches!(new.stage, RotationStage::Prepare | RotationStage::Drain)
+                || matches!(
+                    new.stage,
+                    RotationStage::Prepare | RotationStage::Distribute | RotationStage::Drain
+                )
         );
         check_attempt(
             before,

@@ -94,6 +94,7 @@ impl State {
         let until = staged_at.map(|at| credential.jwks_refreshed_at(at).max(at.plus(overlap)));
         PhaseWait {
             is_acknowledged: staged_at.is_some()
+                && rotation.job_wait_until.is_none()
                 && (self.awaited_consumers(rotation).next().is_none()
                     || is_mutated(Mutation::KeyUndistributed)),
             // Without a current key nothing can be signed, so waiting for caches would only prolong the outage.
