@@ -56,6 +56,10 @@ table! {
 async fn run<K: SecretKind>(mishap: Mishap) {
     let mut site = Site::<K>::start().await;
     rotate(&mut site, mishap).await;
+    // This involves no mishap of the table, so once for each kind is enough.
+    if mishap == Mishap::ConsumerDead {
+        overwrite(&mut site).await;
+    }
     for stage in ["prepare", "install", "distribute", "verify", "publish", "drain"] {
         if K::HAS_KEY_RING || stage != "distribute" {
             abort(&mut site, mishap, stage).await;
@@ -73,6 +77,19 @@ async fn rotate<K: SecretKind>(site: &mut Site<K>, mishap: Mishap) {
     site.end(mishap).await;
     site.watch("the rotation to finish", async |site| site.is_idle().await).await;
     site.assert_replaced().await;
+}
+
+async fn overwrite<K: SecretKind>(site: &mut Site<K>) {
+    eprintln!("=== another program overwrites an agent's file after the acknowledgement");
+    let stage = if K::HAS_KEY_RING { "distribute" } else { "drain" };
+    let id = site.trigger_and_stop_in(stage).await;
+    site.node.run("echo >>web2.value.new");
+    site.watch("the rotation to halt", async |site| site.waits_for(&id, "web2").await).await;
+    site.begin(Mishap::ConsumerDead).await;
+    site.end(Mishap::ConsumerDead).await;
+    site.watch("the restarted agent to end the halt", async |site| !site.waits_for(&id, "web2").await).await;
+    site.release(stage);
+    site.watch("the rotation to finish", async |site| site.is_idle().await).await;
 }
 
 async fn abort<K: SecretKind>(site: &mut Site<K>, mishap: Mishap, stage: &str) {

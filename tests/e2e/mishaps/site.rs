@@ -270,6 +270,11 @@ impl<K: SecretKind> Site<K> {
         self.findings().await.iter().any(|finding| finding.contains(&self.cause))
     }
 
+    pub async fn waits_for(&self, id: &str, consumer: &str) -> bool {
+        let rotations = self.open_rotations().await;
+        rotations.iter().any(|it| it.id == id && it.waiting_for.iter().any(|name| name == consumer))
+    }
+
     pub async fn is_idle(&self) -> bool {
         self.open_rotations().await.is_empty()
     }

@@ -5,10 +5,16 @@
 //! - After the acknowledgement, the check runs in the background, so that it delays no event. Repeated failures are
 //!   reported on the event that announced the version, which halts the rotation. A check that passes ends that halt.
 //! - The background check also fails if another tool has overwritten a file, because it may hold the previous version again.
+//! - Of a key ring, only the files are checked, in all three phases. A failure is reported on all events of the rotation,
+//!   because only the cluster knows which one it waits for.
 //! - A failed check restarts nothing. The checks stop when the previous version is retired or revoked.
 //! - The recorded cursor stays before that event, so that a restarted agent resumes the checks.
 
-use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    time::Duration,
+};
 
 use revolve_client::{Client, ReceiptStage};
 use tokio::{
@@ -21,7 +27,7 @@ use crate::{
     AgentError,
     decision::ValueProgress,
     hook::{CheckCommand, HookError},
-    pending::PendingWork,
+    pending::{PendingWork, to_ranges},
     state::FileFingerprint,
     value_sink::AckBasis,
 };
@@ -33,6 +39,16 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL_AFTER_FAILURE: Duration = Duration::from_secs(2);
 /// This many failures in a row are reported.
 const FAILURE_THRESHOLD: u32 = 3;
+/// How long a ring is checked after its old key has left. No event announces the end of that phase.
+const LAST_PHASE_CHECK_TIME: Duration = Duration::from_secs(3600);
+
+/// The acknowledged events of a key ring's rotation.
+#[derive(Default)]
+struct RingEvents {
+    ranges: BTreeSet<(u64, u64)>,
+    /// When the ring without the old key was acknowledged.
+    dropped_at: Option<Instant>,
+}
 
 /// What is checked about one acknowledged version.
 pub(super) struct OverlapCheck {
@@ -44,6 +60,7 @@ pub(super) struct OverlapCheck {
 pub(super) struct OverlapChecks {
     /// For each credential, the acknowledged version and the revisions that announced it.
     pub acknowledged: BTreeMap<String, (u32, (u64, u64))>,
+    rings: BTreeMap<String, RingEvents>,
     /// Holds at most one task.
     pub running: JoinSet<Result<(), String>>,
     pub next_at: Option<Instant>,
@@ -113,6 +130,7 @@ impl<H: ValueSink> FeedFollower<H> {
 
     /// Records that the announced version of a credential was acknowledged.
     pub(super) fn record_acknowledgement(&mut self, name: &str) {
+        self.record_ring_events(name);
         let Some(announcement) = self.announcements.get_mut(name) else { return };
         announcement.acknowledged_at.get_or_insert_with(Instant::now);
         let (version, (first, last)) = (announcement.version, announcement.revisions);
@@ -126,12 +144,46 @@ impl<H: ValueSink> FeedFollower<H> {
         }
     }
 
+    /// Must be called before the credential's pending work is cleared.
+    fn record_ring_events(&mut self, name: &str) {
+        let Some((ring, pending)) = self.sink.installed_ring(name).zip(self.credentials.get(name)) else {
+            return;
+        };
+        let mut ranges = BTreeSet::from_iter(to_ranges(&pending.revisions));
+        // Acknowledging a snapshot again would also acknowledge the credentials that this instance does not follow.
+        if self.unfollowed_credentials.is_empty() {
+            ranges.extend(self.snapshot_range);
+        }
+        if ranges.is_empty() {
+            return;
+        }
+        if ring.len() > 1 {
+            let events = self.overlap.rings.entry(name.to_owned()).or_default();
+            if events.dropped_at.take().is_some() {
+                events.ranges.clear();
+            }
+            events.ranges.extend(ranges);
+        } else if let Some(events) = self.overlap.rings.get_mut(name) {
+            *events = RingEvents { ranges, dropped_at: Some(Instant::now()) };
+        }
+    }
+
     /// The checks of the acknowledged versions that are in their overlap, with the revisions that announced them.
     pub(super) fn overlap_checks(&self) -> Vec<(OverlapCheck, (u64, u64))> {
         let checks = self.overlap.acknowledged.iter().filter_map(|(name, (version, revisions))| {
             Some((self.overlap_check(name, self.credentials.get(name)?, *version)?, *revisions))
         });
-        checks.collect()
+        let mut checks = Vec::from_iter(checks);
+        for (name, events) in &self.overlap.rings {
+            let files = self.sink.written_files(name);
+            let is_over = events.dropped_at.is_some_and(|at| at.elapsed() >= LAST_PHASE_CHECK_TIME)
+                && !self.overlap.is_failing();
+            if !is_over && !files.is_empty() && self.is_known_instance() {
+                let check = || OverlapCheck { command: None, files: files.clone() };
+                checks.extend(events.ranges.iter().map(|range| (check(), *range)));
+            }
+        }
+        checks
     }
 
     /// Reports the last result if it is news, and starts the checks if they are due. Cancel safe.

@@ -8,7 +8,7 @@ use crate::{
     installer::FileInstaller,
     secret_file::FileAccess,
     state::StateDir,
-    value::tests::version,
+    value::tests::{ring, version},
 };
 
 const CREDENTIAL: &str = "orders-db";
@@ -78,5 +78,30 @@ async fn a_file_that_is_overwritten_during_the_overlap_fails_the_check() {
         assert!(run().await.unwrap_err().contains("has overwritten"));
         fs::remove_file(&path).unwrap();
         assert_eq!(run().await, Ok(()), "an application may remove the file that it has read");
+    }
+}
+
+#[tokio::test]
+async fn an_overwritten_key_ring_fails_the_check_in_each_phase() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut follower = after_restart(dir.path(), Vec::new()).await;
+    // The ring after each event, and the events on which a failure is then reported.
+    let phases = [
+        (ring(1, &[1]), vec![]),
+        (ring(1, &[1, 2]), vec![2]),
+        (ring(2, &[2, 1]), vec![2, 3]),
+        (ring(2, &[2]), vec![4]),
+        (ring(2, &[2, 3]), vec![5]),
+    ];
+    for (revision, (value, expected)) in (1_u64..).zip(phases) {
+        follower.sink.install(&value).await.unwrap();
+        follower.credentials.get_mut(CREDENTIAL).unwrap().revisions = [revision].into();
+        follower.record_acknowledgement(CREDENTIAL);
+        let reported: Vec<u64> = follower.overlap_checks().into_iter().map(|(_, (first, _))| first).collect();
+        assert_eq!(reported, expected);
+        let run = || run_all(follower.overlap_checks().into_iter().map(|(check, _)| check).collect());
+        assert_eq!(run().await, Ok(()));
+        fs::write(dir.path().join("db.env"), "ORDERS_DB_KEY=key-0\n").unwrap();
+        assert_eq!(run().await.is_ok(), expected.is_empty());
     }
 }

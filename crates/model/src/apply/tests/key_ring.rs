@@ -342,6 +342,19 @@ fn an_encryption_key_stays_until_every_consumer_has_reported() {
 }
 
 #[test]
+fn a_signer_that_fails_after_its_acknowledgement_makes_every_consumer_reencrypt_again() {
+    let (mut machine, id) = draining(DATA);
+    acknowledge(&mut machine, "signer");
+    machine.ok(reencrypted(Some("verifier"), 2));
+    let (revision, detail) = (machine.state.revision(), "its file was overwritten".to_owned());
+    assert_eq!(machine.send_receipt("signer", Receipt::Failed { detail }, &[(revision, revision)]), []);
+    machine.refused(Code::NotYet, reencrypted(Some("signer"), 2));
+    acknowledge(&mut machine, "signer");
+    machine.ok(reencrypted(Some("signer"), 2));
+    assert_stalls(&mut machine, id, "for consumer `verifier` to report");
+}
+
+#[test]
 fn an_abort_needs_new_reencryption_reports() {
     let (mut machine, id) = draining(DATA);
     acknowledge(&mut machine, "signer");

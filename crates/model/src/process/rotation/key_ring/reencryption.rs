@@ -133,6 +133,19 @@ impl State {
         })
     }
 
+    /// A signer that fails after it has switched may write with the old key, so the data must be re-encrypted again.
+    pub(super) fn discard_outdated_reports(&self, rotation: &mut Rotation) {
+        if self.level() < Level::SIXTH {
+            return;
+        }
+        let has_failed_signer = rotation.published_revision.is_some_and(|revision| {
+            self.awaited_consumers(rotation).any(|signer| signer.has_failed_instance(revision))
+        });
+        if has_failed_signer && let Some(ring) = &mut rotation.ring {
+            ring.reencrypted = None;
+        }
+    }
+
     fn drains_encryption_key(&self, rotation: &Rotation) -> bool {
         rotation.stage == RotationStage::Drain
             && self

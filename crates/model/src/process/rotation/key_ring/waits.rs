@@ -115,6 +115,7 @@ impl State {
     /// Also records when the signers have switched, which is when the token lifetime starts.
     fn signer_wait(&self, rotation: &mut Rotation, credential: &Credential) -> PhaseWait {
         let (name, policy) = (&credential.name, credential.key_ring_policy());
+        self.discard_outdated_reports(rotation);
         let has_switched = self.awaited_consumers(rotation).next().is_none()
             && self.awaited_certificates(rotation).next().is_none()
             && rotation.job_wait_until.is_none()
