@@ -3,7 +3,9 @@
 use super::{
     Machine,
     key_expiry::finding_texts,
-    machine::{adopt, consumer, credential, identity, overlapping, revoke, schedule, target, unknown},
+    machine::{
+        adopt, consumer, credential, failed, identity, overlapping, revoke, schedule, target, unknown,
+    },
     name, workers,
 };
 use crate::{
@@ -24,7 +26,7 @@ use crate::{
     name::{RevocationId, RotationId},
     outcome::CommandEffect,
     process::{
-        attempt::{Job, Step},
+        attempt::{FailureClass, Job, Step},
         rotation::RotationStage as Stage,
     },
     refusal::Code,
@@ -411,8 +413,8 @@ fn other_user() -> Strategy {
     Strategy::Overlapping { username: "other".into() }
 }
 
-#[test]
-fn a_trust_bundle_keeps_its_old_authority_until_the_certificates_are_replaced() {
+/// A trust bundle in phase 2. Returns its rotation, and that of its certificate `web`.
+fn reissuing() -> (Machine, RotationId, RotationId) {
     let mut machine = without_consumers(KeyRingPolicy::default());
     let profile = Some(ProviderProfile { is_certificate: true, ..Default::default() });
     let params = [("addresses".to_owned(), "web:443".to_owned())].into();
@@ -425,6 +427,25 @@ fn a_trust_bundle_keeps_its_old_authority_until_the_certificates_are_replaced() 
     let id = machine.trigger();
     machine.run(id);
     let reissue = machine.state.blocking_rotation(&name("web")).unwrap();
+    (machine, id, reissue)
+}
+
+#[test]
+fn a_stopped_certificate_rotation_resumes_when_the_authority_changes() {
+    for is_revoked in [false, true] {
+        let (mut machine, id, reissue) = reissuing();
+        machine.perform(reissue, &[Step::Prepare]);
+        machine.attempt(Job::Rotation(reissue), Step::Install, failed(FailureClass::Permanent, Span(0)));
+        assert_eq!(machine.stage(reissue), Stage::Quarantined);
+        machine.ok(if is_revoked { revoke_key(2, ReasonCode::KeyCompromise) } else { abort(id).into() });
+        machine.run(id);
+        assert_ne!(machine.stage(reissue), Stage::Quarantined);
+    }
+}
+
+#[test]
+fn a_trust_bundle_keeps_its_old_authority_until_the_certificates_are_replaced() {
+    let (mut machine, id, reissue) = reissuing();
     machine.perform(reissue, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
     assert_stalls(&mut machine, id, "the certificates of credential `web`");
     assert_eq!(machine.run(reissue)[0], Step::Watch);

@@ -2,8 +2,10 @@
 //! authority stays until all of them have been replaced.
 
 use crate::{
-    State,
-    apply::refuse,
+    Actor, State,
+    apply::{Apply as _, refuse},
+    command::RetryRotation,
+    level::Level,
     name::CredentialName,
     process::rotation::{Rotation, RotationCause, RotationOrder, RotationStage},
     refusal::{Code, Refusal},
@@ -44,6 +46,26 @@ impl State {
         for name in self.index.certificates_of(&rotation.credential).cloned().collect::<Vec<_>>() {
             self.require_reissue(&name);
             self.reissue_if_outdated(&name);
+            self.retry_stopped_issue(&name);
+        }
+    }
+
+    /// Retries a certificate's rotation that has stopped at the issuing, because the former authority may be the cause.
+    fn retry_stopped_issue(&mut self, name: &CredentialName) {
+        if self.level() < Level::SIXTH {
+            return;
+        }
+        let has_stopped = |rotation: &&Rotation| {
+            rotation.stage == RotationStage::Quarantined
+                && !rotation.completed_stages.contains(RotationStage::Install)
+                && !rotation.has_restored_candidate
+        };
+        let rotation = self.credentials().get(name).and_then(|row| self.rotations().get(&row.rotation?));
+        let Some(id) = rotation.filter(has_stopped).map(|rotation| rotation.id) else { return };
+        let (before, retry) = (self.content_digest(), RetryRotation { id });
+        if retry.apply(self, &Actor::default()).is_ok() {
+            let detail = format!("its certificate authority has changed; {id}");
+            self.audit_system_change(before, "rotation.reissue", format!("credential/{name}"), detail);
         }
     }
 
