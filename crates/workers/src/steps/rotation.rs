@@ -63,9 +63,14 @@ pub(super) async fn step(
             {
                 Ok(StepOutcome::Unfinished(UnfinishedStep::Overwritten))
             }
-            Err(fault) if rotation.proof.was_installed_again && fault.class == FailureClass::Retryable => Err(fault.with_advice(
-                "it was installed twice, so another writer may be changing it: stop that, and then retry the rotation",
-            )),
+            Err(fault) if rotation.proof.was_installed_again && fault.class == FailureClass::Retryable => {
+                let advice = if task.target.profile().has_key_ring {
+                    "make sure that the verifier has reloaded its keys"
+                } else {
+                    "it was installed twice, so another writer may be changing it: stop that, and then retry the rotation"
+                };
+                Err(fault.with_advice(advice))
+            }
             verified => verified,
         },
         Step::Publish => publish::publish(task, rotation, tools, provider).await,
