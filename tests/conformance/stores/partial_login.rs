@@ -37,6 +37,16 @@ pub async fn two_users_need_a_key_with_the_user_name(fixture: &dyn StoreFixture)
         assert_eq!(failure.is_some(), is_stopped, "{key:?}, {is_revoked}: {failure:?}");
         assert!(failure.is_none_or(|message| message.contains("only the password")));
     }
+    for source in ["username", "{{username}}", "{{ username }}"] {
+        let mut rotation = context(fixture.store(), "MAIN", &target);
+        rotation.strategy = Strategy::AlternatingUsers { usernames: ["other".into(), "app".into()] };
+        let mut unmasked = context(fixture.store(), "URL", &target).placements.remove(0);
+        unmasked.store.name = "unmasked".parse().unwrap();
+        unmasked.keys.insert("URL".to_owned(), source.to_owned());
+        rotation.placements.push(unmasked);
+        let failure = perform(Step::Install, &mut rotation, &target, &tools).await.err();
+        assert!(failure.is_none_or(|message| !message.contains("only the password")), "{source}");
+    }
 }
 
 pub async fn an_access_key_needs_keys_for_its_id_and_secret(fixture: &dyn StoreFixture) {

@@ -69,7 +69,7 @@ impl StoredLogins<'_> {
     fn has_username_key(&self, placement: &StorePlacement) -> bool {
         self.placements.iter().any(|other| {
             let has_only_username = other.keys.contains_key(&other.path)
-                && other.keys.values().all(|source| ["username", "{{username}}"].contains(&source.as_str()));
+                && other.keys.values().all(|source| source.trim_matches(['{', ' ', '}']) == "username");
             let is_same_store = other.store.name == placement.store.name;
             has_only_username
                 || (is_same_store && other.keys.values().any(|source| source.contains("username")))
