@@ -347,6 +347,7 @@ impl State {
             LedgerFact::Revocation(revocation) => {
                 self.counters.revocations = self.counters.revocations.max(revocation.id.0);
                 affected.credentials.extend(self.credentials_replaced_despite(&revocation));
+                self.revoke_recalled_versions(&revocation);
                 self.write_revocation(revocation);
             }
             LedgerFact::Grant(grant) => {

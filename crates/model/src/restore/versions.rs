@@ -3,7 +3,7 @@
 use super::{ReplaySummary, losses::issues_keys};
 use crate::{
     State,
-    feed::event::ReasonCode,
+    feed::event::{ReasonCode, Revocation},
     hooks::{self, LeakSubject},
     ledger::LostSecret,
     level::Level,
@@ -98,10 +98,26 @@ impl State {
     pub(super) fn replay_version(&mut self, mut version: Version) {
         let known = self.versions().get(&(version.credential.clone(), version.number));
         version.sealed = known.and_then(|it| it.sealed.clone()).filter(|_| !version.is_destroyed());
-        if let Some(state) = version.lost_as().filter(|_| known.is_none_or(|it| !it.is_destroyed())) {
+        let is_written_off = version.is_destroyed() && known.is_none_or(|it| it.state.is_live());
+        if is_written_off && let Some(state) = version.lost_as() {
             (version.state, version.revoked) = (state, None);
         }
         self.write_version(version);
+    }
+
+    /// Applies a revocation from the ledger to the versions that it left out because an earlier restore had written them off.
+    pub(super) fn revoke_recalled_versions(&mut self, revocation: &Revocation) {
+        if revocation.code == ReasonCode::Hold || self.revocations().contains(&revocation.id) {
+            return;
+        }
+        for (name, numbers) in self.live_versions(&revocation.subject).unwrap_or_default() {
+            for number in numbers {
+                let key = (name.clone(), number);
+                if self.versions().get(&key).is_some_and(|it| it.lost_as().is_some()) {
+                    self.update_version(&key, |version| version.state = VersionState::Revoked);
+                }
+            }
+        }
     }
 
     /// Makes a version current again that only an earlier restore has taken out of use.

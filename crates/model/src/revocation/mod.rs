@@ -355,7 +355,7 @@ impl State {
             .map_or_else(RotationPolicy::default, |schedule| schedule.policy.clone())
     }
 
-    fn live_versions(
+    pub(crate) fn live_versions(
         &self,
         subject: &RevocationSubject,
     ) -> Result<BTreeMap<CredentialName, Vec<u32>>, Refusal> {

@@ -7,7 +7,7 @@ use super::{
     name,
 };
 use crate::{
-    State,
+    RestoreParams, State,
     command::{
         AbortRotation, CloseFinding, ConfirmRestore, PauseSchedule, RaiseLevel, RecordDeparture,
         RecordSecretRead, ResumeSchedule, RetryRotation,
@@ -161,6 +161,37 @@ fn a_version_whose_successor_is_lost_works_until_a_person_ends_it() {
             machine.perform(id, &[Step::Retire, Step::Sever, Step::ProveRefused]);
             assert_eq!(machine.version_state(1), VersionState::Destroyed);
             assert_eq!(machine.stage(id), RotationStage::Prepare, "revoked: {is_revoked}");
+        }
+    }
+}
+
+#[test]
+fn a_lost_version_does_not_return_after_its_credential_was_revoked() {
+    // Whether the restores before and after the revocation find the secret of version 2.
+    for (is_found_before, is_found_after) in [(false, false), (false, true), (true, true)] {
+        let mut machine = start(alternating());
+        let backup = back_up(&mut machine);
+        let id = verify_candidate(&mut machine);
+        machine.perform(id, &[Step::Publish]);
+        let key = (name("orders-db"), 2, machine.version(2).created);
+        let mut ledger = Vec::new();
+        let mut restore_again = |machine: &mut Machine, is_found: bool| {
+            ledger.extend(machine.state.drain_ledger());
+            let surviving_secrets = is_found.then(|| (key.clone(), sealed(2))).into_iter().collect();
+            let params = RestoreParams { surviving_secrets, ..super::restore_params(machine.now) };
+            machine.state = backup.clone();
+            machine.state.restore(ledger.iter().cloned().map(Ok::<_, LedgerChainError>), &params).unwrap();
+            machine.ok(ConfirmRestore { reason: "checked".into() });
+        };
+        restore_again(&mut machine, false);
+        restore_again(&mut machine, is_found_before);
+        let subject = RevocationSubject::Credential(name("orders-db"));
+        machine.ok(revoke(subject, ReasonCode::CessationOfOperation));
+        for round in 0..2 {
+            restore_again(&mut machine, is_found_after);
+            let case = format!("{is_found_before} {is_found_after} {round}");
+            assert!(!machine.version_state(2).is_live(), "{case}");
+            assert_eq!(machine.credential().current, None, "{case}");
         }
     }
 }
