@@ -36,7 +36,8 @@ pub(super) async fn check_matched_users(
         if administrative.is_empty() {
             continue;
         }
-        let access = target_access(after, &*call.context.keys, target).ok().flatten();
+        let access = target_access(after, &*call.context.keys, target)
+            .map_err(|error| CallError::Keys(error.to_string_with_causes()))?;
         let names = users.iter().map(|user| user.name.to_owned()).collect();
         let tools = Arc::clone(&call.context.tools);
         let rights = workers::steps::list_user_rights(target.clone(), access, names, tools, TIMEOUT).await;

@@ -132,6 +132,12 @@ fn check_full_key_names(state: &State, credential: &Credential) -> Result<(), Fi
             if !key.contains('/') || source == IN_PLACE || source.starts_with(IN_PLACE_AT) {
                 continue;
             }
+            if state.level() < Level::SIXTH {
+                let problem = format!(
+                    "`{key}`: a key with `/` needs feature level 6: finish upgrading the cluster first"
+                );
+                return Err(FieldError::new("keys", problem));
+            }
             if !kind.holds_only_password(declared) {
                 let problem = format!("`{key}`: a key can contain `/` only in a store with `format: value`");
                 return Err(FieldError::new("keys", problem));
