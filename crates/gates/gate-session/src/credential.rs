@@ -10,14 +10,14 @@ use tokio::{
 };
 
 use crate::{
-    UpstreamLogin,
+    UpstreamLogin, lock,
     login::{LoginVersion, UpstreamLoginFields, VerifyLoginError},
 };
 
 /// How long the upstream gets to end the sessions that were closed at `overlapMax`. After the acknowledgement, the
 /// cluster would count any remaining session as a user of the old login.
 const CLOSE_GRACE: Duration = Duration::from_secs(1);
-/// How long an acknowledgement waits for a caller's request to test a new key at an HTTP upstream.
+/// How long an acknowledgement waits for callers' requests to test a new key at an HTTP upstream.
 const FIRST_RESPONSE_WAIT: Duration = Duration::from_secs(5);
 
 pub(super) struct TrackedCredential {
@@ -302,9 +302,9 @@ impl TrackedCredential {
             |old: &Arc<LoginVersion>| state.replaced_http_key_at.is_some() || old.works_over_http().is_some();
         let replaces_http_key = state.current.as_ref().is_some_and(is_http_key);
         state.replaced_http_key_at = replaces_http_key.then(Instant::now);
-        if let Some(old) =
-            state.current.replace(LoginVersion::new(number, fields, Arc::clone(&self.progress)))
-        {
+        let new = LoginVersion::new(number, fields, Arc::clone(&self.progress));
+        if let Some(old) = state.current.replace(Arc::clone(&new)) {
+            *lock(&new.responses) = lock(&old.responses).for_successor(number < old.number);
             old.superseded.cancel();
             state.earlier_versions.push(old);
         }
@@ -354,8 +354,8 @@ impl TrackedCredential {
             if let Some(refusal) = state.http_refusal(condition) {
                 return Some(refusal);
             }
-            if state.untested_since(condition).is_some_and(|since| since.elapsed() < FIRST_RESPONSE_WAIT) {
-                return Some("no request has tested the new version yet".to_owned());
+            if state.awaits_responses(condition) {
+                return Some("requests have yet to test the new version".to_owned());
             }
         }
         state.earlier_versions.iter().filter(is_blocking).find_map(|version| {
@@ -455,11 +455,16 @@ impl CredentialVersions {
     }
 
     fn http_refusal(&self, condition: EnforcementCondition) -> Option<String> {
-        let refused = self.rotated_to(condition).filter(|it| it.works_over_http() == Some(false))?;
+        let version = self.rotated_to(condition)?;
+        let (number, status) = (version.number, lock(&version.responses).refusal()?);
         Some(format!(
-            "the upstream has responded to version {} with 401, and never with success",
-            refused.number
+            "the upstream has responded to version {number} with {status} at a path where it has never worked"
         ))
+    }
+
+    fn awaits_responses(&self, condition: EnforcementCondition) -> bool {
+        self.replaced_http_key_at.is_some_and(|since| since.elapsed() < FIRST_RESPONSE_WAIT)
+            && self.rotated_to(condition).is_some_and(|version| lock(&version.responses).awaits_responses())
     }
 
     fn untested_since(&self, condition: EnforcementCondition) -> Option<Instant> {

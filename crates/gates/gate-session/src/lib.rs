@@ -14,6 +14,7 @@ mod login;
 mod password;
 mod proof;
 mod registry;
+mod responses;
 mod review;
 mod shared;
 mod sql;

@@ -5,7 +5,7 @@ use std::{
     fmt,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
 };
 
@@ -16,7 +16,11 @@ use secrecy::{ExposeSecret as _, SecretString};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use crate::{end_signal::EndSignal, lock};
+use crate::{
+    end_signal::EndSignal,
+    lock,
+    responses::{ResponseLog, Route},
+};
 
 /// A handle to an upstream login. The rotation that replaces it is not acknowledged while a clone exists, so hold it
 /// for as long as the upstream uses it.
@@ -39,10 +43,8 @@ pub(super) struct LoginVersion {
     next_holder: AtomicU64,
     /// Why holders cannot move to a newer version, by holder.
     blockers: Mutex<BTreeMap<u64, String>>,
-    /// Whether an HTTP upstream has ever responded to this version with 2xx, and with 401.
-    was_accepted: AtomicBool,
-    was_refused: AtomicBool,
-    /// Notified when the last holder of an ended or superseded version is dropped, and when it is first accepted.
+    pub responses: Mutex<ResponseLog>,
+    /// Notified when the last holder of an ended or superseded version is dropped, and when a route first accepts it.
     released: Arc<Notify>,
 }
 
@@ -135,12 +137,16 @@ impl UpstreamLogin {
         lock(&self.0.version.blockers).insert(self.0.id, reason.to_owned());
     }
 
-    /// Records the status of an HTTP response. The gate cannot test a key by itself, so its callers' requests do.
+    /// Records the status of a response from an HTTP upstream that has a single endpoint.
     pub fn record_response(&self, status: u16) {
-        let version = &self.0.version;
-        if status == 401 {
-            version.was_refused.store(true, Ordering::Relaxed);
-        } else if (200..300).contains(&status) && !version.was_accepted.swap(true, Ordering::Relaxed) {
+        self.record_response_to("", "", status);
+    }
+
+    /// Records the status of an HTTP response. The gate cannot test a key by itself, so its callers' requests do.
+    pub fn record_response_to(&self, method: &str, path: &str, status: u16) {
+        let (version, route) = (&self.0.version, Route::new(method, path));
+        let is_first_success = lock(&version.responses).record(route, status);
+        if is_first_success {
             version.released.notify_one();
         }
     }
@@ -178,8 +184,7 @@ impl LoginVersion {
             holders: Mutex::default(),
             next_holder: AtomicU64::new(0),
             blockers: Mutex::default(),
-            was_accepted: AtomicBool::new(false),
-            was_refused: AtomicBool::new(false),
+            responses: Mutex::default(),
             released,
         })
     }
@@ -201,10 +206,10 @@ impl LoginVersion {
         lock(&self.blockers).values().next().cloned()
     }
 
-    /// Whether an HTTP upstream has accepted this version. One success outweighs any 401, which may concern only a path.
+    /// Whether an HTTP upstream accepts this version, if any response has shown that.
     pub fn works_over_http(&self) -> Option<bool> {
-        let was_accepted = self.was_accepted.load(Ordering::Relaxed);
-        (was_accepted || self.was_refused.load(Ordering::Relaxed)).then_some(was_accepted)
+        let responses = lock(&self.responses);
+        if responses.refusal().is_some() { Some(false) } else { responses.was_accepted().then_some(true) }
     }
 
     /// Whether this version can be used if the login in `fields` fails. It must be another user at the same servers.

@@ -184,6 +184,36 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_public_path_does_not_hide_a_refusal_of_the_new_key() {
+        for (status, has_public_path) in [(401, false), (401, true), (403, false), (403, true)] {
+            let (fixture, mut pending) = (TestGate::ready(listener()).await, PendingAcks::default());
+            let (gate, session) = (&fixture.gate, fixture.admit().await.unwrap());
+            let old = session.login().await.unwrap().unwrap();
+            for (path, status) in [("/health", 200), ("/invoices/1", 200), ("/admin", status)] {
+                old.record_response_to("GET", path, status);
+            }
+            drop(old);
+            pending.apply_event(gate, &event(1, CredentialRotated, 2));
+            fixture.complete_fetch(2).await;
+            let (new, later) =
+                (session.login().await.unwrap().unwrap(), Instant::now() + Duration::from_secs(1));
+            if has_public_path {
+                new.record_response_to("GET", "/health", 200);
+                assert_eq!(pending.next_enforced_range(gate), None);
+            }
+            new.record_response_to("GET", "/invoices/2", status);
+            assert_eq!(pending.next_enforced_range(gate), None);
+            assert!(pending.unreported_failure(gate, later).unwrap().1.contains(&status.to_string()));
+
+            // The old key did not work at `/admin` either.
+            for (path, status) in [("/health", 200), ("/invoices/3", 200), ("/admin", status)] {
+                new.record_response_to("GET", path, status);
+            }
+            assert_eq!(pending.next_enforced_range(gate), Some(1..=1));
+        }
+    }
+
+    #[tokio::test]
     async fn an_idle_http_gate_says_that_it_has_not_tested_the_new_key() {
         let (fixture, mut pending) = (TestGate::ready(listener()).await, PendingAcks::default());
         let (gate, session) = (&fixture.gate, fixture.admit().await.unwrap());

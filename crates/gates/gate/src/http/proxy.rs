@@ -276,7 +276,7 @@ impl HttpProxy {
             .ok_or_else(|| upstream_error("the upstream did not respond in time"))?;
         let response = response.map_err(ForwardError::Upstream)?;
         if let Some(login) = login {
-            login.record_response(response.status().as_u16());
+            login.record_response_to(head.method.as_str(), head.url.path(), response.status().as_u16());
         }
         if response.status().is_informational() {
             return Err(upstream_error("the upstream switched to another protocol"));

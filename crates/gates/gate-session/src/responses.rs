@@ -1,0 +1,87 @@
+//! What an HTTP upstream's responses show about a key. The gate cannot test a key by itself, so its callers' requests do.
+//!
+//! A success may come from a public path, and a refusal may concern only one path. So responses are kept by route, and
+//! compared with those that the previous key got.
+
+use std::{
+    collections::BTreeMap,
+    hash::{DefaultHasher, Hash as _, Hasher as _},
+};
+
+/// Further routes are counted together, as [`Route::default`].
+const MAX_ROUTES: usize = 256;
+
+/// The hash of a method and a path. Segments that contain a digit are left out, because they are usually ids.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Route(u64);
+
+#[derive(Default)]
+pub(super) struct ResponseLog {
+    routes: BTreeMap<Route, RouteResponses>,
+    /// The routes at which the previous key has worked.
+    expected: BTreeMap<Route, RouteResponses>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct RouteResponses {
+    was_accepted: bool,
+    /// The status of the last refusal.
+    refusal: Option<u16>,
+}
+
+impl Route {
+    pub fn new(method: &str, path: &str) -> Self {
+        let mut hasher = DefaultHasher::new();
+        method.hash(&mut hasher);
+        for segment in path.split('/') {
+            let is_id = segment.bytes().any(|byte| byte.is_ascii_digit());
+            (!is_id).then_some(segment).hash(&mut hasher);
+        }
+        Self(hasher.finish())
+    }
+}
+
+impl ResponseLog {
+    /// Starts the log of the key that replaces this one. An aborted or unused key passes on its own expectations.
+    pub fn for_successor(&self, is_aborted: bool) -> Self {
+        let source = if is_aborted || !self.was_accepted() { &self.expected } else { &self.routes };
+        let working = source.iter().filter(|(_, responses)| responses.was_accepted).take(MAX_ROUTES);
+        Self { routes: BTreeMap::new(), expected: working.map(|(route, it)| (*route, *it)).collect() }
+    }
+
+    /// Returns whether this is the route's first success.
+    pub fn record(&mut self, route: Route, status: u16) -> bool {
+        let is_success = (200..300).contains(&status);
+        if !is_success && !matches!(status, 401 | 403) {
+            return false;
+        }
+        let has_room = self.routes.len() < MAX_ROUTES
+            || self.routes.contains_key(&route)
+            || self.expected.contains_key(&route);
+        let responses = self.routes.entry(if has_room { route } else { Route::default() }).or_default();
+        if !is_success {
+            responses.refusal = Some(status);
+            return false;
+        }
+        !std::mem::replace(&mut responses.was_accepted, true)
+    }
+
+    pub fn was_accepted(&self) -> bool {
+        self.routes.values().any(|responses| responses.was_accepted)
+    }
+
+    /// The status of a refusal that counts against the key: it has worked nowhere, or it fails where the previous key
+    /// worked and never got that status.
+    pub fn refusal(&self) -> Option<u16> {
+        let works_nowhere = !self.was_accepted();
+        self.routes.iter().filter(|(_, responses)| !responses.was_accepted).find_map(|(route, responses)| {
+            let is_regression = self.expected.get(route).is_some_and(|old| old.refusal != responses.refusal);
+            if works_nowhere || is_regression { responses.refusal } else { None }
+        })
+    }
+
+    /// Whether the key has yet to be tried, at all or at a route where the previous key worked.
+    pub fn awaits_responses(&self) -> bool {
+        self.routes.is_empty() || self.expected.keys().any(|route| !self.routes.contains_key(route))
+    }
+}
