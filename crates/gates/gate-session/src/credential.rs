@@ -20,6 +20,9 @@ const CLOSE_GRACE: Duration = Duration::from_secs(1);
 /// How long an acknowledgement waits for callers' requests to test a new key at an HTTP upstream.
 const FIRST_RESPONSE_WAIT: Duration = Duration::from_secs(5);
 
+/// Why a gate that does not know what has failed keeps a rollout halted.
+pub(super) const UNKNOWN_FAILURE: &str = "the rollout has halted, and this gate cannot repeat the test that failed; abort the rotation, and rotate again";
+
 pub(super) struct TrackedCredential {
     pub name: String,
     state: watch::Sender<CredentialVersions>,
@@ -27,6 +30,7 @@ pub(super) struct TrackedCredential {
 }
 
 #[derive(Default)]
+#[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
 struct CredentialVersions {
     current: Option<Arc<LoginVersion>>,
     /// Superseded or ended versions, kept until their last holder is dropped.
@@ -49,6 +53,11 @@ struct CredentialVersions {
     replaced_http_key_at: Option<Instant>,
     /// Whether no listener can log in by itself, so that only its callers' requests test a version.
     is_tested_only_by_callers: bool,
+    /// The version on which the cluster has recorded a failure of this gate's consumer, or 0.
+    halted_version: u32,
+    /// Whether the gate has started without a list of its callers' databases, and has neither accepted a version nor seen
+    /// one fail since.
+    lacks_databases: bool,
 }
 
 /// The state of a credential, for metrics.
@@ -245,7 +254,7 @@ impl TrackedCredential {
     pub fn accept_version(&self, generation: u64, secret: v1::GetSecretResponse) {
         self.update_state(|state| {
             if state.generation == generation {
-                (state.is_up_to_date, state.failure) = (true, None);
+                (state.is_up_to_date, state.failure, state.lacks_databases) = (true, None, false);
                 self.switch_to(state, secret);
             }
         });
@@ -276,7 +285,12 @@ impl TrackedCredential {
 
     /// Why the version that `condition` waits for does not work.
     pub fn failure_for(&self, condition: EnforcementCondition) -> Option<String> {
-        self.failure_message().or_else(|| self.state.borrow().http_refusal(condition))
+        let state = self.state.borrow();
+        // Such a gate has seen no failure. Reporting one would keep the halt after the instance that failed has recovered.
+        if state.lacks_databases {
+            return None;
+        }
+        state.failure.as_ref().map(ToString::to_string).or_else(|| state.http_refusal(condition))
     }
 
     /// Whether `condition` is about a version that neither the gate nor a request has tested.
@@ -289,6 +303,20 @@ impl TrackedCredential {
 
     pub fn mark_tested_only_by_callers(&self) {
         self.update_state(|state| state.is_tested_only_by_callers = true);
+    }
+
+    pub fn set_lacks_databases(&self, lacks_databases: bool) {
+        self.update_state(|state| state.lacks_databases = lacks_databases);
+    }
+
+    pub fn set_halted_version(&self, number: u32) {
+        self.state.send_if_modified(|state| std::mem::replace(&mut state.halted_version, number) != number);
+    }
+
+    /// Whether version `number` has halted the rollout, possibly at a database that this gate does not know.
+    pub fn may_fail_at_unknown_database(&self, number: u32) -> bool {
+        let state = self.state.borrow();
+        state.lacks_databases && state.halted_version == number
     }
 
     fn switch_to(&self, state: &mut CredentialVersions, secret: v1::GetSecretResponse) {
@@ -353,6 +381,9 @@ impl TrackedCredential {
             }
             if let Some(refusal) = state.http_refusal(condition) {
                 return Some(refusal);
+            }
+            if state.may_fail_at_unknown_path(condition) {
+                return Some(UNKNOWN_FAILURE.to_owned());
             }
             if state.awaits_responses(condition) {
                 return Some("requests have yet to test the new version".to_owned());
@@ -460,6 +491,15 @@ impl CredentialVersions {
         Some(format!(
             "the upstream has responded to version {number} with {status} at a path where it has never worked"
         ))
+    }
+
+    /// Whether `condition` covers a version that has halted the rollout, possibly at a path that this gate does not know.
+    fn may_fail_at_unknown_path(&self, condition: EnforcementCondition) -> bool {
+        let Some(current) = &self.current else { return false };
+        self.is_tested_only_by_callers
+            && current.number == self.halted_version
+            && matches!(condition, EnforcementCondition::MovedTo(number) if number >= current.number)
+            && !lock(&current.responses).is_conclusive()
     }
 
     fn awaits_responses(&self, condition: EnforcementCondition) -> bool {

@@ -80,6 +80,12 @@ impl ResponseLog {
         })
     }
 
+    /// Whether a success can be told from that of a public path: the previous key's routes are known, or a route that has
+    /// refused this key has also accepted it.
+    pub fn is_conclusive(&self) -> bool {
+        !self.expected.is_empty() || self.routes.values().any(|it| it.was_accepted && it.refusal.is_some())
+    }
+
     /// Whether the key has yet to be tried, at all or at a route where the previous key worked.
     pub fn awaits_responses(&self) -> bool {
         self.routes.is_empty() || self.expected.keys().any(|route| !self.routes.contains_key(route))

@@ -228,6 +228,11 @@ impl<'a> ReviewLoop<'a> {
     fn store_last_review(&self, last_review: LastReview) {
         let gate = self.gate;
         let current_credentials = last_review.credentials.clone();
+        for reviewed in &current_credentials {
+            if let Some(credential) = gate.credentials.get(&reviewed.name) {
+                credential.set_halted_version(reviewed.halted_version);
+            }
+        }
         let previous_review = gate.last_review.send_replace(Some(last_review));
         let Some(previous_review) = previous_review
             .filter(|review| review.credentials != current_credentials || review.rejection.is_some())

@@ -147,6 +147,11 @@ impl GateContext {
         self.credential(credential).mark_tested_only_by_callers();
     }
 
+    /// Records that a listener of this credential has started without knowing which databases its callers use.
+    pub fn mark_databases_unknown(&self, credential: &str) {
+        self.credential(credential).set_lacks_databases(true);
+    }
+
     pub fn cut_all(&self, reason: &Refusal) {
         self.cut_where(|_| Some(reason.clone()));
     }

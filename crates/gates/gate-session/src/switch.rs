@@ -7,7 +7,10 @@ use api::v1;
 use futures::future::BoxFuture;
 use tokio::time::sleep;
 
-use crate::{GateContext, UpstreamLogin, VerifyLoginError, credential::TrackedCredential};
+use crate::{
+    GateContext, UpstreamLogin, VerifyLoginError,
+    credential::{TrackedCredential, UNKNOWN_FAILURE},
+};
 
 /// Initial and maximum delay before a login is verified again.
 const MIN_VERIFY_DELAY: Duration = Duration::from_millis(250);
@@ -30,9 +33,17 @@ pub(super) async fn switch_when_verified(
     let try_login =
         |secret: &v1::GetSecretResponse| verify(name, UpstreamLogin::for_verification(secret.clone()));
     let (mut retry_delay, mut previous) = (MIN_VERIFY_DELAY, None);
-    while !credential.is_verified(&newest)
-        && let Err(mut failure) = try_login(&newest).await
-    {
+    while !credential.is_verified(&newest) {
+        let mut failure = match try_login(&newest).await {
+            Ok(()) if credential.may_fail_at_unknown_database(newest.version) => {
+                VerifyLoginError { message: UNKNOWN_FAILURE.to_owned(), works_elsewhere: true }
+            }
+            Ok(()) => break,
+            Err(failure) => {
+                credential.set_lacks_databases(false);
+                failure
+            }
+        };
         let (mut switch_to, mut has_fallback) = (None, credential.has_fallback_for(&newest));
         if !has_fallback {
             // A gate that has restarted during a rotation no longer holds the previous version.
@@ -210,6 +221,58 @@ mod tests {
                 new.record_response_to("GET", path, status);
             }
             assert_eq!(pending.next_enforced_range(gate), Some(1..=1));
+        }
+    }
+
+    /// A gate that starts while version 2 has halted the rollout, and learns of it from an event or a snapshot.
+    async fn started_during_halt(has_snapshot: bool) -> (TestGate, PendingAcks) {
+        let (fixture, mut pending, mut halted) =
+            (TestGate::new(listener()), PendingAcks::default(), review());
+        halted.credentials[0].halted_version = 2;
+        fixture.apply_review(halted).await;
+        if has_snapshot {
+            pending.apply_snapshot(&fixture.gate, &v1::Snapshot { revision: 1, ..Default::default() });
+        } else {
+            pending.apply_event(&fixture.gate, &event(1, CredentialRotated, 2));
+        }
+        (fixture, pending)
+    }
+
+    #[tokio::test]
+    async fn a_restarted_http_gate_ends_a_halt_only_when_a_refused_path_works() {
+        for has_snapshot in [false, true] {
+            let (fixture, mut pending) = started_during_halt(has_snapshot).await;
+            fixture.gate.mark_tested_only_by_callers(CREDENTIAL);
+            fixture.complete_fetch(2).await;
+            let session = fixture.admit().await.unwrap();
+            let login = session.login().await.unwrap().unwrap();
+            for (path, status) in [("/health", 200), ("/invoices", 401), ("/invoices", 200)] {
+                assert_eq!(pending.next_enforced_range(&fixture.gate), None, "before {status} at {path}");
+                login.record_response_to("GET", path, status);
+            }
+            assert_eq!(pending.next_enforced_range(&fixture.gate), Some(1..=1));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_gate_without_its_databases_ends_a_halt_only_after_it_has_seen_the_failure() {
+        let (fixture, mut pending) = started_during_halt(false).await;
+        let (gate, credential) = (&fixture.gate, fixture.gate.credential(CREDENTIAL));
+        gate.mark_databases_unknown(CREDENTIAL);
+        let generation = credential.wait_until_stale().await;
+        // This stands in for the previous version, which the cluster would provide.
+        let failure = VerifyLoginError { message: UNKNOWN_FAILURE.into(), works_elsewhere: true };
+        credential.reject_version(generation, failure, Some(secret(1)));
+        let later = Instant::now() + Duration::from_secs(1);
+        for (works, is_acknowledged) in [(true, false), (false, false), (true, true)] {
+            let verify: VerifyLogin = Box::new(move |_, _| {
+                let failure = VerifyLoginError { message: "no entry".into(), works_elsewhere: true };
+                std::future::ready(works.then_some(()).ok_or(failure)).boxed()
+            });
+            let switching = switch_when_verified(gate, credential, &verify, generation, secret(2));
+            assert_eq!(switching.now_or_never().is_some(), is_acknowledged);
+            assert_eq!(pending.next_enforced_range(gate).is_some(), is_acknowledged);
+            assert_eq!(pending.unreported_failure(gate, later).is_none(), works);
         }
     }
 

@@ -324,6 +324,9 @@ impl Gate {
 
     fn verify_login(&self) -> VerifyLogin {
         let (verifier, shared) = (Arc::clone(&self.0.verifier), Arc::clone(&self.0.shared));
+        for credential in verifier.credentials_without_databases() {
+            shared.mark_databases_unknown(credential);
+        }
         Box::new(move |credential, login| {
             let (verifier, shared) = (Arc::clone(&verifier), Arc::clone(&shared));
             let credential = credential.to_owned();

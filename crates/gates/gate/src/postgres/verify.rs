@@ -76,6 +76,11 @@ impl LoginVerifier {
         }
     }
 
+    /// The credentials of the listeners that know no database of their callers.
+    pub(crate) fn credentials_without_databases(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().filter(|it| it.databases.all().is_empty()).filter_map(|it| it.listener.credential())
+    }
+
     pub(crate) fn databases_of(&self, listener: &str) -> Option<Arc<UsedDatabases>> {
         self.0
             .iter()

@@ -354,3 +354,24 @@ fn an_abort_waits_for_an_optional_consumer_that_runs() {
     rollout.machine.run(rollout.id);
     assert_eq!(rollout.machine.stage(rollout.id), RotationStage::Aborted);
 }
+
+#[test]
+fn a_gate_is_told_of_a_halt_after_a_restart_under_any_name() {
+    let halted_version = |rollout: &Rollout| {
+        let machine = &rollout.machine;
+        machine.state.halted_version_of(&name("edge"), &machine.credential())
+    };
+    for (stops_cleanly, successor) in [(true, "a"), (true, "b"), (false, "a")] {
+        let mut rollout = Rollout::start(0, &["a"]);
+        assert_eq!(halted_version(&rollout), None);
+        rollout.fail("a");
+        if stops_cleanly {
+            rollout.leave("a");
+        }
+        rollout.machine.wait(Span::seconds(1));
+        rollout.connect(successor);
+        assert_eq!(halted_version(&rollout), Some(2), "{stops_cleanly} {successor}");
+        rollout.enforce(successor);
+        assert_eq!(halted_version(&rollout), None, "{stops_cleanly} {successor}");
+    }
+}

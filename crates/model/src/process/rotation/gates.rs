@@ -5,7 +5,7 @@
 use crate::{
     State,
     level::Level,
-    name::RotationId,
+    name::{ConsumerName, RotationId},
     note::note,
     process::rotation::{Rotation, RotationStage},
     resource::{
@@ -53,6 +53,17 @@ impl State {
             .version_in_use(rotation)
             .filter(|version| overlaps && !self.is_held(&credential.name, *version))?;
         self.versions().get(&(credential.name.clone(), number))
+    }
+
+    /// The new version on which an instance of `gate` has failed, while the replaced one may still be used. An instance
+    /// that starts meanwhile knows nothing of the failure, and must not end the halt by acknowledging.
+    #[must_use]
+    pub fn halted_version_of(&self, gate: &ConsumerName, credential: &Credential) -> Option<u32> {
+        let rotation = self.open_rotation_of(&credential.name)?;
+        let is_halted = self.consumers().get(gate)?.has_failed_instance(rotation.published_revision?)
+            && !rotation.is_reverted()
+            && self.replaced_version_of(credential).is_some();
+        if is_halted { rotation.to } else { None }
     }
 
     /// Extends an expired overlap once, if it waits only for gates that can use the new version. Returns whether it

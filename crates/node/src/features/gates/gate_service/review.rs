@@ -88,7 +88,10 @@ pub(super) async fn review_sessions(
         policy_version,
         policies,
         identities: identities.iter().map(|name| gate_identity(&state, name)).collect(),
-        credentials: credentials.iter().map(|credential| gate_credential(&state, credential)).collect(),
+        credentials: credentials
+            .iter()
+            .map(|credential| gate_credential(&state, &gate, credential))
+            .collect(),
         ended,
         now_ms: review.now.0,
         ended_passwords: reports.ended_passwords(&state),
@@ -207,7 +210,7 @@ pub(super) fn gate_identity(state: &State, name: &IdentityName) -> v1::GateIdent
     }
 }
 
-fn gate_credential(state: &State, credential: &Credential) -> v1::GateCredential {
+fn gate_credential(state: &State, gate: &ConsumerName, credential: &Credential) -> v1::GateCredential {
     v1::GateCredential {
         name: credential.name.to_string(),
         identity: credential.identity.to_string(),
@@ -222,5 +225,6 @@ fn gate_credential(state: &State, credential: &Credential) -> v1::GateCredential
             .map(|target| gate_connection_params(&target))
             .unwrap_or_default(),
         overdue_versions: state.overdue_versions_of(credential).to_vec(),
+        halted_version: state.halted_version_of(gate, credential).unwrap_or_default(),
     }
 }
