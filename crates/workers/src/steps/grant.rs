@@ -96,6 +96,13 @@ async fn sever(
     request: &RetireRequest<'_>,
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
+    // While this step waits for a place, a replica that missed the retirement may have become the primary. A failure here
+    // must not keep sessions open, and the proof still finds a login that works.
+    if task.failures > 0
+        && let Err(fault) = provider.retire(request).await
+    {
+        tracing::warn!(grant = %grant.id, %fault, "failed to disable the temporary login again");
+    }
     let closed = provider.sever(request).await?;
     let note = describe_closed_sessions(&closed);
     match grant_comparison::compare(grant, request.login, provider, closed.count).await {

@@ -115,9 +115,12 @@ pub(super) async fn prove_refused(
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
     let (name, mut places) = (&login.principal, Vec::new());
+    let mut first_fault = None;
     for (place, probe) in provider.probe_everywhere(login).await {
+        // A place that is down must not hide one where the login works, and has to be disabled again.
         if let Probe::Unknown(fault) = probe {
-            return Err(fault);
+            first_fault = first_fault.or(Some(fault));
+            continue;
         }
         let result = to_observation(NO_VERSION, place, probe);
         if result.observation.found == PlaceStatus::Works {
@@ -126,6 +129,9 @@ pub(super) async fn prove_refused(
             return Ok(StepOutcome::StillLive { message, retry_after });
         }
         places.push(result);
+    }
+    if let Some(fault) = first_fault {
+        return Err(fault);
     }
     let own_count = places.len();
     let at_consumers = probe_for_consumers(grant, login, provider, CONSUMER_TIMEOUT_AT_END).await;

@@ -8,9 +8,9 @@ use model::{
 };
 use provider_sdk::Login;
 use secrecy::SecretString;
-use workers::task::{GrantContext, OpenedVersion, RotationContext};
+use workers::task::{GrantContext, OpenedVersion, RotationContext, StepSubject, StepTask};
 
-use super::stage::{POLL_TIMEOUT, ProviderFixture, expect_success, failure_class, is_session_alive};
+use super::stage::{POLL_TIMEOUT, ProviderFixture, expect_success, failure_class, is_session_alive, perform};
 
 async fn can_log_in(server: &Postgres, version: &OpenedVersion) -> bool {
     server.try_login(&version.login.principal, version.login.password()).await.is_ok()
@@ -85,6 +85,30 @@ async fn steps_use_the_new_primary_after_a_switchover() {
     for step in [Step::Install, Step::Retire, Step::Sever, Step::Remove] {
         expect_success(&stage.perform_grant_step(step, &lease()).await);
     }
+}
+
+#[tokio::test]
+async fn an_ended_lease_is_disabled_at_a_promoted_standby_that_missed_its_end() {
+    let (mut stage, lease) = (ProviderFixture::new().await, lease());
+    let login = lease.login.as_ref().unwrap();
+    expect_success(&stage.perform_grant_step(Step::Install, &lease).await);
+    let mut standby = stage.postgres.start_standby().await;
+    stage.set_param("port", stage.postgres.port());
+    stage.set_param("standbys", standby.address());
+    standby.stop().await;
+    expect_success(&stage.perform_grant_step(Step::Retire, &lease).await);
+    stage.postgres.stop().await;
+    standby.start_existing().await;
+    standby.promote().await;
+    let session = standby.client(&login.principal, login.password(), "postgres").await.unwrap();
+
+    // The failover can happen during either of the steps that wait for every server.
+    let proof = stage.perform_grant_step(Step::ProveRefused, &lease).await;
+    assert!(matches!(proof, StepOutcome::StillLive { .. }), "{proof}");
+    let retry = StepTask { failures: 1, ..stage.task(Step::Sever, StepSubject::Grant(lease.clone())) };
+    assert_eq!(failure_class(&perform(&retry).await), FailureClass::Unreachable);
+    assert!(!is_session_alive(&session).await);
+    assert!(standby.try_login(&login.principal, login.password()).await.is_err());
 }
 
 #[tokio::test]
