@@ -151,7 +151,9 @@ impl State {
             && let Some(gate) = self.required_consumers_of(rotation).find(|consumer| consumer.settings.gate)
         {
             let name = &gate.name;
-            format!("check that requests through gate `{name}` succeed, as it tests no HTTP key; then {text}")
+            format!(
+                "check that requests through gate `{name}` succeed, as it may not have tested the new key; then {text}"
+            )
         } else if step == Step::Retire && self.may_delay_retirement(rotation) {
             format!("check that the new value still works, because Revolve cannot test it; then {text}")
         } else {
