@@ -152,8 +152,7 @@ impl<'a> FindingSearch<'a> {
         let still_live = || grant.still_live_note().map(Note::describe);
         let reason = last_failure_message(&grant.progress.retry).or_else(still_live)?;
         let owners = self.selected_owners_of_grant(grant)?;
-        let is_unproven =
-            grant.stage == GrantStage::ProveRefused && grant.progress.retry.last_failure.is_some();
+        let is_unproven = grant.stage != GrantStage::Retire && grant.progress.retry.last_failure.is_some();
         let since = grant.ended.as_ref().map_or(grant.requested, |(_, at)| *at);
         let status = if is_unproven {
             "was disabled, but no test has shown that it is refused"
