@@ -10,15 +10,18 @@ use tokio::{
 };
 
 use crate::{
-    UpstreamLogin,
+    UpstreamLogin, lock,
     login::{LoginVersion, UpstreamLoginFields, VerifyLoginError},
 };
 
 /// How long the upstream gets to end the sessions that were closed at `overlapMax`. After the acknowledgement, the
 /// cluster would count any remaining session as a user of the old login.
 const CLOSE_GRACE: Duration = Duration::from_secs(1);
-/// How long an acknowledgement waits for a caller's request to test a new key at an HTTP upstream.
+/// How long an acknowledgement waits for callers' requests to test a new key at an HTTP upstream.
 const FIRST_RESPONSE_WAIT: Duration = Duration::from_secs(5);
+
+/// Why a gate that does not know what has failed keeps a rollout halted.
+pub(super) const UNKNOWN_FAILURE: &str = "the rollout has halted, and this gate cannot repeat the test that failed; abort the rotation, and rotate again";
 
 pub(super) struct TrackedCredential {
     pub name: String,
@@ -27,6 +30,7 @@ pub(super) struct TrackedCredential {
 }
 
 #[derive(Default)]
+#[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
 struct CredentialVersions {
     current: Option<Arc<LoginVersion>>,
     /// Superseded or ended versions, kept until their last holder is dropped.
@@ -49,6 +53,11 @@ struct CredentialVersions {
     replaced_http_key_at: Option<Instant>,
     /// Whether no listener can log in by itself, so that only its callers' requests test a version.
     is_tested_only_by_callers: bool,
+    /// The version on which the cluster has recorded a failure of this gate's consumer, or 0.
+    halted_version: u32,
+    /// Whether the gate has started without a list of its callers' databases, and has neither accepted a version nor seen
+    /// one fail since.
+    lacks_databases: bool,
 }
 
 /// The state of a credential, for metrics.
@@ -245,7 +254,7 @@ impl TrackedCredential {
     pub fn accept_version(&self, generation: u64, secret: v1::GetSecretResponse) {
         self.update_state(|state| {
             if state.generation == generation {
-                (state.is_up_to_date, state.failure) = (true, None);
+                (state.is_up_to_date, state.failure, state.lacks_databases) = (true, None, false);
                 self.switch_to(state, secret);
             }
         });
@@ -276,7 +285,12 @@ impl TrackedCredential {
 
     /// Why the version that `condition` waits for does not work.
     pub fn failure_for(&self, condition: EnforcementCondition) -> Option<String> {
-        self.failure_message().or_else(|| self.state.borrow().http_refusal(condition))
+        let state = self.state.borrow();
+        // Such a gate has seen no failure. Reporting one would keep the halt after the instance that failed has recovered.
+        if state.lacks_databases {
+            return None;
+        }
+        state.failure.as_ref().map(ToString::to_string).or_else(|| state.http_refusal(condition))
     }
 
     /// Whether `condition` is about a version that neither the gate nor a request has tested.
@@ -291,6 +305,20 @@ impl TrackedCredential {
         self.update_state(|state| state.is_tested_only_by_callers = true);
     }
 
+    pub fn set_lacks_databases(&self, lacks_databases: bool) {
+        self.update_state(|state| state.lacks_databases = lacks_databases);
+    }
+
+    pub fn set_halted_version(&self, number: u32) {
+        self.state.send_if_modified(|state| std::mem::replace(&mut state.halted_version, number) != number);
+    }
+
+    /// Whether version `number` has halted the rollout, possibly at a database that this gate does not know.
+    pub fn may_fail_at_unknown_database(&self, number: u32) -> bool {
+        let state = self.state.borrow();
+        state.lacks_databases && state.halted_version == number
+    }
+
     fn switch_to(&self, state: &mut CredentialVersions, secret: v1::GetSecretResponse) {
         let (number, fields) = (secret.version, UpstreamLoginFields::from(secret));
         (state.has_attempted_fetch, state.unavailable_reason) = (true, None);
@@ -302,9 +330,9 @@ impl TrackedCredential {
             |old: &Arc<LoginVersion>| state.replaced_http_key_at.is_some() || old.works_over_http().is_some();
         let replaces_http_key = state.current.as_ref().is_some_and(is_http_key);
         state.replaced_http_key_at = replaces_http_key.then(Instant::now);
-        if let Some(old) =
-            state.current.replace(LoginVersion::new(number, fields, Arc::clone(&self.progress)))
-        {
+        let new = LoginVersion::new(number, fields, Arc::clone(&self.progress));
+        if let Some(old) = state.current.replace(Arc::clone(&new)) {
+            *lock(&new.responses) = lock(&old.responses).for_successor(number < old.number);
             old.superseded.cancel();
             state.earlier_versions.push(old);
         }
@@ -354,8 +382,11 @@ impl TrackedCredential {
             if let Some(refusal) = state.http_refusal(condition) {
                 return Some(refusal);
             }
-            if state.untested_since(condition).is_some_and(|since| since.elapsed() < FIRST_RESPONSE_WAIT) {
-                return Some("no request has tested the new version yet".to_owned());
+            if state.may_fail_at_unknown_path(condition) {
+                return Some(UNKNOWN_FAILURE.to_owned());
+            }
+            if state.awaits_responses(condition) {
+                return Some("requests have yet to test the new version".to_owned());
             }
         }
         state.earlier_versions.iter().filter(is_blocking).find_map(|version| {
@@ -455,11 +486,25 @@ impl CredentialVersions {
     }
 
     fn http_refusal(&self, condition: EnforcementCondition) -> Option<String> {
-        let refused = self.rotated_to(condition).filter(|it| it.works_over_http() == Some(false))?;
+        let version = self.rotated_to(condition)?;
+        let (number, status) = (version.number, lock(&version.responses).refusal()?);
         Some(format!(
-            "the upstream has responded to version {} with 401, and never with success",
-            refused.number
+            "the upstream has responded to version {number} with {status} at a path where it has never worked"
         ))
+    }
+
+    /// Whether `condition` covers a version that has halted the rollout, possibly at a path that this gate does not know.
+    fn may_fail_at_unknown_path(&self, condition: EnforcementCondition) -> bool {
+        let Some(current) = &self.current else { return false };
+        self.is_tested_only_by_callers
+            && current.number == self.halted_version
+            && matches!(condition, EnforcementCondition::MovedTo(number) if number >= current.number)
+            && !lock(&current.responses).is_conclusive()
+    }
+
+    fn awaits_responses(&self, condition: EnforcementCondition) -> bool {
+        self.replaced_http_key_at.is_some_and(|since| since.elapsed() < FIRST_RESPONSE_WAIT)
+            && self.rotated_to(condition).is_some_and(|version| lock(&version.responses).awaits_responses())
     }
 
     fn untested_since(&self, condition: EnforcementCondition) -> Option<Instant> {
