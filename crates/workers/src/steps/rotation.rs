@@ -64,12 +64,7 @@ pub(super) async fn step(
                 Ok(StepOutcome::Unfinished(UnfinishedStep::Overwritten))
             }
             Err(fault) if rotation.proof.was_installed_again && fault.class == FailureClass::Retryable => {
-                let advice = if task.target.profile().has_key_ring {
-                    "make sure that the verifier has reloaded its keys"
-                } else {
-                    "it was installed twice, so another writer may be changing it: stop that, and then retry the rotation"
-                };
-                Err(fault.with_advice(advice))
+                Err(fault.with_advice(advice_after_second_install(task)))
             }
             verified => verified,
         },
@@ -100,6 +95,14 @@ pub(super) async fn step(
         }
         Step::Watch => Box::pin(watch::watch(task, rotation, tools, provider)).await,
         Step::Rollback | Step::Remove => Err(no_such_step(task.step, "rotation")),
+    }
+}
+
+fn advice_after_second_install(task: &StepTask) -> &'static str {
+    if task.target.profile().has_key_ring {
+        "make sure that the verifier has reloaded its keys"
+    } else {
+        "it was installed twice, so another writer may be changing it: stop that, and then retry the rotation"
     }
 }
 
