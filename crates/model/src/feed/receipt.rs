@@ -148,7 +148,8 @@ impl Apply for AcknowledgeEvents {
 }
 
 impl State {
-    /// Appends an event with the next revision. Returns `None` only if its subject no longer exists.
+    /// Appends an event with the next revision. Returns `None` only if its subject no longer exists. If the event would
+    /// make readers accept a version that is on hold, a second one announces the hold again.
     pub(crate) fn append_event(
         &mut self,
         kind: EventKind,
@@ -176,6 +177,7 @@ impl State {
                 self.require_snapshots_for_pruned(&event);
             }
         }
+        self.repeat_hold_after(revision, ack_within);
         Some(revision)
     }
 

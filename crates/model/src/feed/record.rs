@@ -7,7 +7,7 @@ use crate::{
     level::Level,
     name::{CredentialName, RevocationId},
     resource::{consumer::Consumer, credential::PutCredential, schedule::RotationPolicy},
-    time::Time,
+    time::{Span, Time},
 };
 
 impl State {
@@ -44,6 +44,24 @@ impl State {
         if let Some(hold) = self.revocations().get(&id).cloned() {
             self.write_revocation(Revocation { lifted: Some((at, by.to_owned())), ..hold });
         }
+    }
+
+    /// Readers accept the version of any event but a revocation, so such an event would undo a hold for them. From
+    /// feature level 6 on, the hold is announced again, and is not acknowledged until that event is too.
+    pub(super) fn repeat_hold_after(&mut self, revision: u64, ack_within: Span) {
+        if self.level() < Level::SIXTH {
+            return;
+        }
+        let Some(event) = self.events().get(&revision) else { return };
+        let EventSubject::Version { credential, version } = &event.about else { return };
+        if event.kind == EventKind::CredentialRevoked {
+            return;
+        }
+        let Some(id) = self.find_hold(credential, *version) else { return };
+        let Some(mut hold) = self.revocations().get(&id).cloned() else { return };
+        let (kind, about) = (EventKind::CredentialRevoked, event.about.clone());
+        hold.revisions.extend(self.append_event(kind, about, ReasonCode::Hold, Some(id), ack_within));
+        self.write_revocation(hold);
     }
 
     pub(crate) fn next_revocation_id(&mut self) -> RevocationId {

@@ -1,7 +1,7 @@
 //! Revocation commands. The feed announces a revocation at once; a rotation then enforces it at the target.
 //!
 //! - A hold is announced but retires no version, and it is the only revocation that can be lifted. Lifting it announces
-//!   the live versions that no other hold covers.
+//!   the live versions that no other hold covers. Until then, it is repeated after each event about one of them.
 //! - A final revocation marks the versions as revoked, and starts or reorders a rotation that retires them first. That
 //!   rotation goes on to a new version only if the reason code needs one or a live version remains.
 //! - A repeat that affects nothing new returns the existing revocation. A first one that affects nothing is refused.

@@ -8,7 +8,9 @@ use crate::{
     },
     command::{Command, StampedCommand},
     features::leaks::fingerprint::LeakSubject,
+    feed::event::{EventKind, EventSubject},
     finding::Kind,
+    level::Level,
     outcome::CommandOutcome,
     process::{
         JobProcess,
@@ -33,6 +35,7 @@ pub(super) fn check_findings(state: &State) {
 pub(super) fn check(before: &State, after: &State, stamped: &StampedCommand, outcome: &CommandOutcome) {
     check_refusal(before, after, stamped, outcome);
     check_feed(before, after, &stamped.command);
+    check_feed_agrees_on_holds(before, after);
     check_versions(before, after, &stamped.command);
     check_rotations(before, after, &stamped.command);
     check_grants(before, after, &stamped.command);
@@ -144,6 +147,28 @@ fn check_feed(before: &State, after: &State, command: &Command) {
             assert!(ranges.iter().all(|(from, to)| from <= to && *from > receipts.cursor() + 1));
             assert!(ranges.windows(2).all(|pair| pair[0].1 + 1 < pair[1].0), "ranges touch: {ranges:?}");
         }
+    }
+}
+
+/// A reader that follows the feed accepts the same published versions as one that starts from a fresh snapshot.
+pub(super) fn check_feed_agrees_on_holds(before: &State, after: &State) {
+    if before.level() < Level::SIXTH {
+        return;
+    }
+    let is_published = |row: &Version| matches!(row.state, VersionState::Active | VersionState::Tainted);
+    for (key, _) in after.versions().iter().filter(|(_, row)| is_published(row)) {
+        let (credential, version) = (&key.0, key.1);
+        let about = EventSubject::Version { credential: credential.clone(), version };
+        let mut events = after.events().range(before.revision() + 1..).rev().map(|(_, event)| event);
+        let is_rejected = match events.find(|event| event.about == about) {
+            Some(event) => event.kind == EventKind::CredentialRevoked,
+            None if before.versions().get(key).is_some_and(is_published) => {
+                before.is_held(credential, version)
+            }
+            // An adopted value is announced only if a consumer subscribes to it.
+            None => continue,
+        };
+        assert_eq!(is_rejected, after.is_held(credential, version), "the feed is wrong about {key:?}");
     }
 }
 

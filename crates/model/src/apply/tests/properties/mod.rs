@@ -11,7 +11,7 @@ use fuzzing::property_config;
 use proptest::{prelude::*, strategy::ValueTree};
 
 use super::machine::{
-    adopt, alternating, consumer, credential, identity, overlapping, schedule, single, target,
+    adopt, alternating, consumer, credential, identity, overlapping, revoke, schedule, single, target,
 };
 use super::{
     Machine,
@@ -22,8 +22,11 @@ use crate::{
     State,
     access::token::Role,
     command::{
-        AnnounceNode, CreateJoinToken, IssueToken, PutCredential, PutStore, ReportReachable, StampedCommand,
+        AnnounceNode, CreateJoinToken, IssueToken, PutCredential, PutStore, RaiseLevel, ReportReachable,
+        StampedCommand,
     },
+    feed::event::{ReasonCode, RevocationSubject},
+    level::Level,
     name::NodeId,
     table::{LoadError, RowRecord},
     time::{Span, Time},
@@ -148,6 +151,27 @@ proptest! {
         restarted.assert_derived();
         prop_assert!(restarted.records().eq(leader.records()));
         prop_assert_eq!(restarted.collect_ready_work(NodeId(1), now), leader.collect_ready_work(NodeId(1), now));
+    }
+}
+
+proptest! {
+    #![proptest_config(property_config(100))]
+
+    /// The other sequences seldom raise the feature level and then rotate during a hold.
+    #[test]
+    fn a_reader_of_the_feed_agrees_with_a_snapshot_during_a_hold(
+        moves in prop::collection::vec(moves::diligent(), 1..=MANY_MOVES),
+    ) {
+        let (mut state, mut now) = BEGINNING.clone();
+        let hold = revoke(RevocationSubject::Credential(name("a")), ReasonCode::Hold);
+        for command in [RaiseLevel { to: Level::NEWEST }.into(), hold.into()] {
+            state.apply(&StampedCommand { at: now, actor: "alice".into(), command }).unwrap();
+        }
+        for next_move in &moves {
+            let (before, stamped) = (state.clone(), next_move.command(&state, &mut now));
+            let _outcome = state.apply(&stamped);
+            invariants::check_feed_agrees_on_holds(&before, &state);
+        }
     }
 }
 

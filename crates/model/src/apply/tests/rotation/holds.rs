@@ -4,7 +4,7 @@ use super::{Machine, TO_PUBLISH, consumer, name, single};
 use crate::{
     apply::tests::machine::{begin, revoke},
     command::{AbortRotation, LiftRevocation, RaiseLevel, Receipt, TriggerSchedule},
-    feed::event::{EventKind, ReasonCode, RevocationSubject},
+    feed::event::{EventKind, EventSubject, ReasonCode, RevocationSubject},
     level::Level,
     name::{RevocationId, RotationId},
     process::{
@@ -129,6 +129,31 @@ fn an_abort_during_a_hold_announces_the_old_version_after_the_lift() {
     acknowledge_all(&mut machine);
     assert_continues_after_lift_and_switch(&mut machine, id, HOLD);
     assert_eq!(machine.feed().last(), Some(&EventKind::CredentialRestored));
+}
+
+#[test]
+fn a_hold_is_announced_again_after_a_rotation_and_after_its_abort() {
+    for (is_aborted, version) in [(false, 2), (true, 1)] {
+        let mut machine = with_consumer(Level::SIXTH);
+        hold(&mut machine);
+        acknowledge_all(&mut machine);
+        let id = publish(&mut machine);
+        if is_aborted {
+            acknowledge_all(&mut machine);
+            machine.ok(AbortRotation { id, reason: "not today".into() });
+            assert_eq!(machine.run(id), [Step::Rollback]);
+        }
+        let last = machine.event(machine.state.revision());
+        assert_eq!(
+            (last.kind, last.reason, last.revocation),
+            (EventKind::CredentialRevoked, ReasonCode::Hold, Some(HOLD))
+        );
+        assert_eq!(last.about, EventSubject::Version { credential: name("orders-db"), version });
+        assert!(!machine.state.is_acked(machine.state.revocations().get(&HOLD).unwrap()));
+        acknowledge_all(&mut machine);
+        assert!(machine.state.is_acked(machine.state.revocations().get(&HOLD).unwrap()));
+        assert_continues_after_lift_and_switch(&mut machine, id, HOLD);
+    }
 }
 
 #[test]
