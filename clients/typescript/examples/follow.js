@@ -7,7 +7,8 @@ import { connect, FilePlace } from "revolve-client/node";
  */
 function enforce(update) {
   if (update.kind === "snapshot") {
-    console.log("accept only these:", update.versions);
+    const valid = update.versions.filter(({ state }) => state === "active" || state === "tainted");
+    console.log("accept only these:", valid);
   } else if (update.kind === "credential-revoked") {
     console.log("close the sessions of", update.credential, update.version);
   }

@@ -36,7 +36,10 @@ export interface Version {
   readonly state: "active" | "tainted" | "held";
 }
 
-/** The complete state at a revision. It replaces all earlier state: a version that is not listed is not valid. */
+/**
+ * The complete state at a revision. It replaces all earlier state: a version is valid only if it is listed as `active`
+ * or `tainted`.
+ */
 export interface Snapshot {
   readonly kind: "snapshot";
   readonly revision: number;
