@@ -10,7 +10,7 @@ use crate::{
     caps,
     command::{
         AbortRotation, AcknowledgeEvents, ConsumerAck, LiftRevocation, PutConsumer, RaiseLevel, Receipt,
-        RemoveInstance, ReportInstance, TakeTurn, WaiveReceipt,
+        ReleaseCredential, RemoveInstance, ReportInstance, TakeTurn, WaiveReceipt,
     },
     feed::{
         event::{ReasonCode, RevocationSubject},
@@ -373,5 +373,30 @@ fn a_gate_is_told_of_a_halt_after_a_restart_under_any_name() {
         assert_eq!(halted_version(&rollout), Some(2), "{stops_cleanly} {successor}");
         rollout.enforce(successor);
         assert_eq!(halted_version(&rollout), None, "{stops_cleanly} {successor}");
+    }
+}
+
+#[test]
+fn a_credential_is_not_released_while_a_pool_watches_it() {
+    for is_killed in [false, true] {
+        let mut machine = Machine::alternating();
+        machine.ok(RaiseLevel { to: Level::SIXTH });
+        machine.ok(consumer("edge", true));
+        let credentials = vec![name("orders-db")];
+        machine.ok(ReportInstance { consumer: name("edge"), instance: "pool".into(), credentials });
+        // A reader that lists no credentials, such as a revocation set, has no pool.
+        machine.ok(ReportInstance {
+            consumer: name("edge"),
+            instance: "set".into(),
+            credentials: Vec::new(),
+        });
+        let release = || ReleaseCredential { name: name("orders-db"), reason: "moved".into() };
+        machine.refused(Code::InUse, release());
+        if is_killed {
+            machine.wait(Span(caps::INSTANCE_GONE_AFTER.0 + 1));
+        } else {
+            machine.ok(RemoveInstance { consumer: name("edge"), instance: "pool".into() });
+        }
+        machine.ok(release());
     }
 }

@@ -6,6 +6,8 @@ use crate::{
     Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, refuse},
+    caps,
+    feed::budget::InstanceConnection,
     hooks::{self, CoreEvent},
     level::Level,
     name::CredentialName,
@@ -80,6 +82,7 @@ impl Apply for ReleaseCredential {
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         state.check_not_served_by_gate(state.require_credential(&self.name)?)?;
+        state.check_not_watched_by_pool(state.require_credential(&self.name)?)?;
         state.check_not_webhook_signer(&self.name)?;
         state.check_not_access_credential(&self.name)?;
         state.check_not_issuer(&self.name)?;
@@ -134,6 +137,32 @@ impl State {
                     gate.name
                 );
                 return refuse(Code::InUse, message);
+            }
+        }
+        Ok(())
+    }
+
+    /// A client library's pool drops its login as soon as a snapshot omits it. Such pools poll the feed, and list the
+    /// credentials that they watch.
+    fn check_not_watched_by_pool(&self, credential: &Credential) -> Result<(), Refusal> {
+        if self.level() < Level::SIXTH {
+            return Ok(());
+        }
+        let name = &credential.name;
+        for consumer in self.consumers().values().filter(|consumer| consumer.may_read(credential)) {
+            for (instance, row) in self.instances_of(&consumer.name) {
+                let is_polling =
+                    row.status.connection == InstanceConnection::Polling && !row.status.is_gone(self.now());
+                if is_polling && row.credentials.contains(name) {
+                    let message = format!(
+                        "instance `{instance}` of consumer `{}` watches credential `{name}`, and its connection \
+                         pools would lose their login: restart it with the login from `revolve secret get {name}`, \
+                         and without the watcher; a killed instance counts as connected for up to {}",
+                        consumer.name,
+                        caps::INSTANCE_GONE_AFTER
+                    );
+                    return refuse(Code::InUse, message);
+                }
             }
         }
         Ok(())
