@@ -78,7 +78,8 @@ fn events_after(
 ) -> Result<(Vec<v1::Event>, u64), CallError> {
     let visible = view.visible_events(state)?;
     if visible.needs_snapshot(state, after) {
-        return Err(CallError::HistoryGone { starts_after: state.history_starts_after() });
+        let starts_after = state.history_starts_after().max(visible.start_revision());
+        return Err(CallError::HistoryGone { starts_after });
     }
     let mut previous = visible.last_revision_up_to(state, after);
     let mut events = Vec::new();

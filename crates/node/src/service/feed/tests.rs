@@ -321,6 +321,20 @@ async fn a_reader_that_was_away_while_its_subscription_grew_gets_a_snapshot() {
 }
 
 #[tokio::test]
+async fn a_position_from_before_the_consumer_was_declared_gets_a_snapshot() {
+    let node = node();
+    hold_and_lift(&node, "first");
+    register(&node, "late", Subscription { all: true, ..Default::default() });
+    hold_and_lift(&node, "first");
+    let mut stream = watch(&node, "late", watch_after(1)).await;
+    assert!(matches!(next(&mut stream).await.unwrap(), Message::Snapshot(_)));
+    for after in [0, 2] {
+        let mut stream = watch(&node, "late", watch_after(after)).await;
+        assert_eq!(next_event(&mut stream).await.revision, 3);
+    }
+}
+
+#[tokio::test]
 async fn a_new_reader_waits_until_a_restore_that_may_have_lost_revocations_is_confirmed() {
     for (is_from_archive, accepted_loss) in [(false, None), (true, None), (false, Some("fire".to_owned()))] {
         let node = node().upgraded();

@@ -89,14 +89,15 @@ impl VisibleEvents<'_> {
         retained.filter(|event| self.includes(event)).map(|event| event.revision).next().unwrap_or(pruned)
     }
 
-    /// Whether events after `cursor` may have been pruned from the history.
+    /// Whether events after `cursor` may have been pruned from the history, or precede the consumer's declaration.
     pub(super) fn needs_snapshot(&self, state: &State, cursor: u64) -> bool {
         if let Self::Tracked(consumer) = self {
             return consumer.needs_snapshot;
         }
+        // Such a position comes from an earlier consumer of the same name, whose events this one does not get.
+        let precedes_consumer = cursor > 0 && cursor < self.start_revision();
         // A reader that starts from zero gets a snapshot, even if none of the pruned events concerned it.
-        let position = if cursor > 0 { cursor.max(self.start_revision()) } else { 0 };
-        position < state.history_starts_after()
+        precedes_consumer || cursor < state.history_starts_after()
     }
 
     /// Whether a reader may have reached `cursor` under a narrower subscription.
@@ -105,7 +106,7 @@ impl VisibleEvents<'_> {
     }
 
     /// Events up to this revision are not part of the stream.
-    const fn start_revision(&self) -> u64 {
+    pub(super) const fn start_revision(&self) -> u64 {
         match self {
             Self::Stream(consumer) | Self::Tracked(consumer) => consumer.since,
             Self::All => 0,
