@@ -281,7 +281,9 @@ impl Apply for ForgetInstances {
             Vec::from_iter(known.into_iter().filter(|it| !is_connected(it)).map(|it| (it.to_owned(), true)));
         if gone.is_empty() {
             let message = format!(
-                "all known instances of consumer `{name}` are connected; if it declares too many, lower its `instances`"
+                "all known instances of consumer `{name}` are connected, or were within the last {}: if one was \
+                 killed, try again after that time; if the consumer declares too many, lower its `instances`",
+                caps::INSTANCE_GONE_AFTER
             );
             return refuse(Code::InvalidRequest, message);
         }
