@@ -26,8 +26,11 @@ pub(super) fn check(
             format!("{request:?} under {fence}, for which no intent was committed"),
         );
     };
+    // A grant's `Sever` disables the user again when it is retried, because the primary may have changed.
+    let disables_again =
+        matches!((job, *step, request), (Job::Grant(_), Step::Sever, TargetRequest::Disable { .. }));
     ensure(
-        *intended_job == job && is_allowed_in_step(*step, request),
+        *intended_job == job && (is_allowed_in_step(*step, request) || disables_again),
         Invariant::IntentBeforeEffect,
         || format!("{request:?} for {job} under {fence}, which is `{}` of {intended_job}", step.as_str()),
     )?;

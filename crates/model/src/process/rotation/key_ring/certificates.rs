@@ -4,10 +4,9 @@
 use crate::{
     Actor, State,
     apply::{Apply as _, refuse},
-    command::RetryRotation,
     level::Level,
     name::CredentialName,
-    process::rotation::{Rotation, RotationCause, RotationOrder, RotationStage},
+    process::rotation::{Rotation, RotationCause, RotationOrder, RotationStage, commands::RetryRotation},
     refusal::{Code, Refusal},
     resource::credential::Credential,
 };
