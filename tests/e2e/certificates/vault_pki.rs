@@ -199,9 +199,12 @@ async fn a_certificate_that_another_credential_holds_is_not_adopted() {
 async fn the_old_certificate_stays_valid_if_the_issuer_has_revoked_the_new_one() {
     let node = &SingleNode::init();
     let (_process, bao) = (node.start("").await, start_pki(node).await);
-    node.run(&declaration("shop", &target(&bao, "ttl: 1d"), ""));
+    let resources = declaration("shop", &target(&bao, "ttl: 1d"), "");
+    node.run(&resources);
     rotate(node).await;
     save_current(node, "old");
+    // The overlap lasts until the consumer is waived.
+    node.run(&resources.replace("overlapMax: 2s", "overlapMax: 1h"));
     node.run("revolve consumer register absent --owner web --credential shop");
     let id = trigger(node);
     wait_for_rotation(node, &id, "waitingFor", r#"["absent"]"#).await;
@@ -209,7 +212,7 @@ async fn the_old_certificate_stays_valid_if_the_issuer_has_revoked_the_new_one()
     node.run("openssl x509 -in new.pem -out new.crt");
     let certificate = format!("certificate={}", fs::read_to_string(node.path("new.crt")).unwrap());
     bao.run(&["write", "pki/revoke", certificate.as_str()], "").await.unwrap();
-    node.run("revolve consumer delete absent --yes");
+    node.run("revolve consumer waive absent --reason stopped");
     wait_for_rotation(node, &id, "failure", "the old certificate is kept").await;
     node.run(&format!(
         "curl -fsS -o crl.pem {}/v1/pki/crl/pem; openssl verify -CAfile root.pem -crl_check -CRLfile crl.pem old.pem",
