@@ -9,7 +9,8 @@ use crate::{
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_grant_leaves_no_way_in_and_no_outage_or_else_a_finding() {
-    go_through(MySql::mariadb(&[]).await, mariadb_incidents()).await;
+    let incidents = mariadb_incidents().into_iter().chain(mariadb_incidents_with_obstacles());
+    go_through(MySql::mariadb(&[]).await, incidents.collect()).await;
 }
 
 mod suite_mysql {
@@ -177,6 +178,12 @@ fn mariadb_incidents() -> Vec<Incident> {
             review: &["trigger shop.smiled"],
             ..Incident::default()
         },
+    ]
+}
+
+/// Incidents that leave something behind, or that end while the objects are in use.
+fn mariadb_incidents_with_obstacles() -> Vec<Incident> {
+    vec![
         Incident {
             name: "create a function in another mode",
             statements: "SET sql_mode = 'ANSI_QUOTES'; CREATE FUNCTION counted() RETURNS INT READS SQL DATA RETURN (SELECT count(*) FROM \"orders\")",
