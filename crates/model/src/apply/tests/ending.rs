@@ -231,6 +231,19 @@ fn the_next_rotation_allows_for_an_install_of_a_finished_one_that_may_still_arri
 }
 
 #[test]
+fn a_renewal_that_takes_over_an_overlap_does_not_wait_for_an_earlier_install() {
+    let mut machine = estate(alternating(), Level::SIXTH);
+    let first = machine.trigger();
+    machine.perform(first, &[Step::Prepare]);
+    machine.attempt(Job::Rotation(first), Step::Install, unknown());
+    machine.attempt(Job::Rotation(first), Step::Probe, probed(Liveness::Live));
+    machine.run(first);
+    assert!(machine.rotation(first).progress.retry.settled_by > machine.now);
+    let next = machine.trigger();
+    machine.perform(next, &[Step::Retire, Step::Sever, Step::ProveRefused, Step::Prepare]);
+}
+
+#[test]
 fn another_node_takes_over_only_the_endings_of_an_unreachable_node() {
     for level in [Level::FIFTH, Level::SIXTH] {
         let mut machine = estate(single(), level);

@@ -5,7 +5,7 @@
 //! attempt's deadline. Only then is it tested and replaced. The attempt may be one of the ending itself, or an install of a
 //! rotation that has already finished.
 
-use super::{Rotation, RotationOrder, RotationStage};
+use super::{Rotation, RotationCause, RotationOrder, RotationStage};
 use crate::{
     State,
     level::Level,
@@ -118,14 +118,17 @@ impl State {
             .map(|earlier| earlier.progress.retry.settled_by)
             .max();
         let Some(deadline) = deadline else { return };
-        rotation.progress.retry.settled_by = deadline;
         let strategy = self.credentials().get(&rotation.credential).map(|credential| &credential.strategy);
-        if rotation.order != RotationOrder::OverlapFirst {
+        if rotation.cause == RotationCause::Revoked && rotation.order != RotationOrder::OverlapFirst {
             rotation.retire_again_at = Some(deadline);
         } else if matches!(strategy, Some(Strategy::SingleUser { .. })) {
             // The late request would overwrite the next password.
             rotation.progress.retry.not_before = deadline;
+        } else {
+            // The request concerns a value that stays in use, and waiting could let that value expire.
+            return;
         }
+        rotation.progress.retry.settled_by = deadline;
     }
 
     /// Returns the stage to enter: `retire` if an early ending is done and has to be repeated, and otherwise `next`.
