@@ -15,14 +15,18 @@ const keyRingsHeader = "Revolve-Key-Rings"
 
 // Secret reads the current value of a credential.
 func (c *Client) Secret(ctx context.Context, credential string) (Secret, error) {
-	return callResource[Secret](ctx, c, credential, Request{Method: http.MethodGet, Path: "/v1/credentials/%s/secret"})
+	return c.readSecret(ctx, credential, nil)
+}
+
+func (c *Client) readSecret(ctx context.Context, credential string, header http.Header) (Secret, error) {
+	request := Request{Method: http.MethodGet, Path: "/v1/credentials/%s/secret", Header: header}
+	return callResource[Secret](ctx, c, credential, request)
 }
 
 // KeyRing reads a signing key or trust bundle. Its private fields, such as "key", are in Secrets, and its public
 // fields, such as "kid", in Connection. Read it at startup and for every update, and set [FollowOptions.KeyRings].
 func (c *Client) KeyRing(ctx context.Context, credential string) (Secret, error) {
-	request := Request{Method: http.MethodGet, Path: "/v1/credentials/%s/secret", Header: http.Header{keyRingsHeader: {"1"}}}
-	return callResource[Secret](ctx, c, credential, request)
+	return c.readSecret(ctx, credential, http.Header{keyRingsHeader: {"1"}})
 }
 
 // URL returns the database's address without the login, such as "postgres://db:5432/orders".

@@ -20,6 +20,8 @@ type login struct {
 	retired chan struct{}
 	// isVerified is set once the pools have logged in. Only the goroutine that follows the feed uses it.
 	isVerified bool
+	// isFirst is set from the watcher's start until an event about the credential.
+	isFirst bool
 }
 
 func newLogin(secret Secret, err error) *login {

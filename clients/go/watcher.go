@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"os"
 	"slices"
 	"strings"
@@ -82,10 +83,15 @@ func (c *Client) Watch(ctx context.Context, options WatchOptions) (*Watcher, err
 		openInstances.Delete(feed.instance)
 		return nil, err
 	}
+	starting := http.Header{"Revolve-Starting-Instance": {feed.instance}}
 	// A suspended consumer must be able to start, because only its acknowledgement ends the suspension.
-	if err := w.readOutdated(ctx); err != nil && ErrorCode(err) != "consumer_suspended" {
+	if err := w.readOutdated(ctx, starting); err != nil && ErrorCode(err) != "consumer_suspended" {
 		openInstances.Delete(feed.instance)
 		return nil, err
+	}
+	// During a halted rollout, the first login is the previous version.
+	for credential, first := range w.logins {
+		first.isFirst, w.outdated[credential] = true, true
 	}
 	feed.header.Set("Revolve-Instance-Credentials", strings.Join(options.Credentials, ","))
 	ctx, w.stop = context.WithCancel(context.WithoutCancel(ctx))
@@ -118,7 +124,7 @@ func (w *Watcher) claimInstance(base string) {
 func (w *Watcher) run(ctx context.Context) {
 	defer close(w.done)
 	for ctx.Err() == nil {
-		err := w.readOutdated(ctx)
+		err := w.readOutdated(ctx, nil)
 		if len(w.pending) > 0 && w.awaitDrain(ctx) {
 			err = errors.Join(err, w.acknowledge(ctx))
 		} else if !w.hasRevokedConnections() {
@@ -163,6 +169,7 @@ func (w *Watcher) poll(ctx context.Context, wait time.Duration) error {
 		case Event:
 			if w.logins[update.Credential] != nil {
 				w.outdated[update.Credential] = true
+				w.logins[update.Credential].isFirst = false
 				// A version that a rotation or its abort replaces is drained instead.
 				if update.Kind == KindCredentialRevoked && (update.ReasonCode != "superseded" || update.Revocation != "") {
 					w.revoke(update.Credential, func(version uint32) bool { return version == update.Version })
@@ -180,9 +187,9 @@ func (w *Watcher) poll(ctx context.Context, wait time.Duration) error {
 	return err
 }
 
-func (w *Watcher) readOutdated(ctx context.Context) (failures error) {
+func (w *Watcher) readOutdated(ctx context.Context, header http.Header) (failures error) {
 	for credential := range w.outdated {
-		if err := w.readLogin(ctx, credential); err != nil {
+		if err := w.readLogin(ctx, credential, header); err != nil {
 			failures = errors.Join(failures, err)
 		} else {
 			delete(w.outdated, credential)
@@ -191,9 +198,9 @@ func (w *Watcher) readOutdated(ctx context.Context) (failures error) {
 	return failures
 }
 
-func (w *Watcher) readLogin(ctx context.Context, credential string) error {
+func (w *Watcher) readLogin(ctx context.Context, credential string, header http.Header) error {
 	current := w.logins[credential]
-	secret, err := w.feed.client.Secret(ctx, credential)
+	secret, err := w.feed.client.readSecret(ctx, credential, header)
 	next := newLogin(secret, nil)
 	switch {
 	case ErrorCode(err) == CodeNoSecret:
@@ -202,6 +209,8 @@ func (w *Watcher) readLogin(ctx context.Context, credential string) error {
 		return nil
 	case err != nil, current.err == nil && secret.Version == current.secret.Version:
 		return err
+	case current.err == nil && current.isFirst && w.awaitsPool(credential):
+		return fmt.Errorf("no pool has tried version %d of `%s` yet", secret.Version, credential)
 	case current.err == nil:
 		if err := w.verify(ctx, credential, next); err != nil {
 			return err
@@ -307,14 +316,17 @@ func (w *Watcher) verifyPending(ctx context.Context) (blocked []revisionRange, f
 		if len(ranges) == 0 || current.err != nil {
 			continue
 		}
-		awaitsPool := len(w.checksOf(credential)) == 0 && time.Since(w.startedAt) < poolWait
-		if awaitsPool || w.outdated[credential] {
+		if w.awaitsPool(credential) || w.outdated[credential] {
 			blocked = append(blocked, ranges...)
 		} else if err := w.verify(ctx, credential, current); err != nil {
 			blocked, failures = append(blocked, ranges...), errors.Join(failures, err)
 		}
 	}
 	return blocked, failures
+}
+
+func (w *Watcher) awaitsPool(credential string) bool {
+	return len(w.checksOf(credential)) == 0 && time.Since(w.startedAt) < poolWait
 }
 
 func (w *Watcher) replaceLogin(credential string, next *login) {

@@ -2,6 +2,8 @@
 
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from application import Service
 from proxy import problem
 from servers import BLOCKED_ORDER, eventually
@@ -60,7 +62,12 @@ def test_a_login_that_does_not_work_is_reported_and_not_used(app, service):
     assert service.query() == app.login()["username"] != user
 
 
-def test_a_restart_during_a_halt_does_not_end_the_old_login(app, service, postgres):
+@pytest.mark.parametrize("gets_old_login", [True, False])
+def test_a_restart_during_a_halt_does_not_end_the_old_login(app, service, postgres, gets_old_login):
+    def ignore_start(request):
+        del request.headers["revolve-starting-instance"]
+        return app.proxy.forward(request)
+
     old, app.proxy.down = app.login(), {1, 2, 3}
     rotation = app.start_rotation()
     app.wait_for_stage(rotation, "drain")
@@ -73,8 +80,11 @@ def test_a_restart_during_a_halt_does_not_end_the_old_login(app, service, postgr
 
     # One more report may still arrive from the killed process.
     reports = len(app.proxy.receipts(revision, "failed")) + 1
-    service = Service(app, service.executable, can_log_in=False)
+    app.proxy.handle = app.proxy.forward if gets_old_login else ignore_start
+    service = Service(app, service.executable, can_log_in=gets_old_login)
     eventually(lambda: app.proxy.receipts(revision) or len(app.proxy.receipts(revision, "failed")) > reports)
+    if gets_old_login:
+        assert service.query() == old["username"]
     assert not app.proxy.receipts(revision)
     assert postgres.accepts(old)
     postgres.sql(f"ALTER ROLE {new_user} CONNECTION LIMIT -1")

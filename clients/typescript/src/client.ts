@@ -187,7 +187,7 @@ export class Client {
 
   /** Reads the logins of `credentials`, and keeps them current for connection pools. */
   watch(credentials: readonly string[], options: WatchOptions = {}): Promise<Watcher> {
-    return Watcher.start(this, this.#transport.clone(), credentials, options);
+    return Watcher.start(this, this.#transport.clone(), credentials, options, this.#readSecret.bind(this));
   }
 
   /** Caches this consumer's revocations in memory, so that requests can be checked without a network call. */
@@ -232,8 +232,12 @@ export class Client {
 
   /** Returns the current value of a credential. */
   async secret(credential: string, options: { signal?: AbortSignal } = {}): Promise<Secret> {
+    return this.#readSecret(credential, {}, options.signal);
+  }
+
+  async #readSecret(credential: string, headers: Record<string, string>, signal?: AbortSignal): Promise<Secret> {
     const path = `/v1/credentials/${segment(credential)}/secret`;
-    return new Secret(await this.#transport.call({ method: "GET", path, signal: options.signal }));
+    return new Secret(await this.#transport.call({ method: "GET", path, headers, signal }));
   }
 
   /** Reads a key ring. Read it at startup and for every update, and follow the feed with `keyRings: true`. */

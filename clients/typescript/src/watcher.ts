@@ -53,6 +53,8 @@ export class Watcher {
   readonly #logins = new Map<string, Secret | undefined>();
   /** The credentials to read again. */
   readonly #outdated = new Set<string>();
+  /** The credentials without an event so far. A halted rollout may have started them with the previous version. */
+  readonly #unchanged = new Set<string>();
   readonly #verified = new WeakSet<Secret>();
   readonly #startedAt = performance.now();
   /** The open connections, each with the function that interrupts it. */
@@ -78,13 +80,15 @@ export class Watcher {
     transport: Transport,
     credentials: readonly string[],
     options: WatchOptions,
+    read: (credential: string, headers: Record<string, string>) => Promise<Secret>,
   ): Promise<Watcher> {
     if (!Array.isArray(credentials) || credentials.length === 0) {
       throw invalid("there is no credential to watch", "pass an array of names to `watch`");
     }
     const watcher = new Watcher(client, options);
+    const headers = { "revolve-starting-instance": watcher.#instance };
     for (const credential of credentials) {
-      const secret = await client.secret(credential).catch((error: unknown) => {
+      const secret = await read(credential, headers).catch((error: unknown) => {
         // A suspended consumer must be able to start, because only its acknowledgement ends the suspension.
         if (!(error instanceof RevolveError && [NO_SECRET, "consumer_suspended"].includes(error.code))) {
           throw error;
@@ -93,6 +97,7 @@ export class Watcher {
         return undefined;
       });
       watcher.#logins.set(credential, secret);
+      watcher.#unchanged.add(credential);
     }
     watcher.#claimInstance();
     watcher.#following = watcher.#followUntilClosed(transport);
@@ -222,8 +227,11 @@ export class Watcher {
     if (secret === undefined) {
       return true;
     }
-    const awaitsPool = this.#poolsOf(credential).length === 0 && performance.now() - this.#startedAt < POOL_WAIT_MS;
-    return !awaitsPool && !this.#outdated.has(credential) && this.#tryLogin(feed, credential, secret);
+    return !this.#awaitsPool(credential) && !this.#outdated.has(credential) && this.#tryLogin(feed, credential, secret);
+  }
+
+  #awaitsPool(credential: string): boolean {
+    return this.#poolsOf(credential).length === 0 && performance.now() - this.#startedAt < POOL_WAIT_MS;
   }
 
   #poolsOf(credential: string): PoolAdapter[] {
@@ -247,6 +255,7 @@ export class Watcher {
         return;
       }
       this.#outdated.add(update.credential);
+      this.#unchanged.delete(update.credential);
       // A version that a rotation or its abort replaces is drained instead.
       if (update.kind === "credential-revoked" && (update.reasonCode !== "superseded" || update.revocation)) {
         this.#revoke(update.credential, (version) => version === update.version);
@@ -276,8 +285,11 @@ export class Watcher {
     try {
       const secret = await this.#client.secret(credential, { signal });
       const current = this.#logins.get(credential);
-      if (current && current.version !== secret.version && !(await this.#tryLogin(feed, credential, secret))) {
-        return 0;
+      if (current && current.version !== secret.version) {
+        const mustWait = this.#unchanged.has(credential) && this.#awaitsPool(credential);
+        if (mustWait || !(await this.#tryLogin(feed, credential, secret))) {
+          return 0;
+        }
       }
       this.#replaceLogin(credential, secret);
     } catch (error) {

@@ -83,9 +83,11 @@ class Calls:
         """Remove a resource."""
         yield from call(self.servers, "DELETE", f"/v1/{_segment(collection)}/{_segment(name)}")
 
-    def secret(self, credential: str) -> Steps[Secret]:
-        """Read the current value."""
-        response = yield from call(self.servers, "GET", f"/v1/credentials/{_segment(credential)}/secret")
+    def secret(self, credential: str, starting_instance: str | None = None) -> Steps[Secret]:
+        """Read the current value. During a halted rollout, a starting instance gets the previous one."""
+        headers = {"revolve-starting-instance": starting_instance} if starting_instance else None
+        path = f"/v1/credentials/{_segment(credential)}/secret"
+        response = yield from call(self.servers, "GET", path, headers=headers)
         return Secret(
             version=response["version"],
             username=response.get("username"),

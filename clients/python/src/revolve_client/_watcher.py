@@ -98,7 +98,9 @@ class Watcher:
         self._options = options
         self._calls = Calls(Servers(options.addresses))
         with closing(Transport(options)) as transport:
-            self._logins = {credential: self._read_first(transport, credential) for credential in credentials}
+            self._logins = {name: self._read_first(transport, name, instance) for name in credentials}
+        self._unchanged = set(credentials)
+        """The credentials without an event so far. A halted rollout may have started them with the previous version."""
         self._outdated: set[str] = set()
         """The credentials to read again."""
         self._unacknowledged: dict[tuple[int, int], set[str]] = {}
@@ -172,9 +174,9 @@ class Watcher:
             name = f"{base}:{number}"
         return name
 
-    def _read_first(self, transport: Transport, credential: str) -> Secret | None:
+    def _read_first(self, transport: Transport, credential: str, instance: str) -> Secret | None:
         try:
-            return transport.run(self._calls.secret(credential))
+            return transport.run(self._calls.secret(credential, instance))
         except RevolveError as error:
             # A suspended consumer must be able to start, because only its acknowledgement ends the suspension.
             if error.code not in {NO_SECRET, "consumer_suspended"}:
@@ -241,8 +243,11 @@ class Watcher:
         """Return whether the newest login is in use and has worked, or there is nothing to try."""
         if (secret := self._logins[credential]) is None:
             return True
-        awaits_pool = credential not in self._last_checks and time.monotonic() - self._started_at < POOL_WAIT_SECONDS
-        return not awaits_pool and credential not in self._outdated and await self._try_login(feed, credential, secret)
+        is_waiting = self._awaits_pool(credential) or credential in self._outdated
+        return not is_waiting and await self._try_login(feed, credential, secret)
+
+    def _awaits_pool(self, credential: str) -> bool:
+        return credential not in self._last_checks and time.monotonic() - self._started_at < POOL_WAIT_SECONDS
 
     def _apply(self, update: Update) -> None:
         if isinstance(update, Snapshot):
@@ -254,6 +259,7 @@ class Watcher:
             if update.credential not in self._logins:
                 return
             self._outdated.add(update.credential)
+            self._unchanged.discard(update.credential)
         needed = self._unacknowledged[update.revision, update.revision] = set()
         # A version that a rotation or its abort replaces is drained instead.
         if update.kind == "credential-revoked" and (update.reason_code != "superseded" or update.revocation):
@@ -273,8 +279,10 @@ class Watcher:
         """Return the `Retry-After` of a failure, or `None` on success."""
         try:
             secret = await self._transport.run(self._calls.secret(credential))
-            if self._logins[credential] not in (None, secret) and not await self._try_login(feed, credential, secret):
-                return 0
+            if self._logins[credential] not in (None, secret):
+                must_wait = credential in self._unchanged and self._awaits_pool(credential)
+                if must_wait or not await self._try_login(feed, credential, secret):
+                    return 0
             self._replace_login(credential, secret)
         except RevolveError as error:
             if error.code != NO_SECRET:

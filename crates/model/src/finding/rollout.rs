@@ -1,6 +1,6 @@
 //! Findings about applications that cannot switch to a new login, or have none.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     Finding, Kind,
@@ -47,7 +47,8 @@ impl FindingSearch<'_> {
         let outage =
             if is_outage && fleet.instances.len() > 1 { " No instance is known to serve." } else { "" };
         let text = format!(
-            "The rollout of `{credential}` has halted, and Revolve has not disabled the old login.{outage} {}",
+            "The rollout of `{credential}` has halted, and Revolve has not disabled the old login.{outage}{} {}",
+            self.warn_of_stores(rotation),
             describe_halt(halting, alternative)
         );
         let owners = [self.selected_owner_of(credential)?, halting.consumer.owner.clone()];
@@ -60,6 +61,20 @@ impl FindingSearch<'_> {
                 next_step,
             )
             .with_owners(owners),
+        )
+    }
+
+    /// A sentence, with its leading space, about the stores that hold the new version. Only an abort writes the old one back.
+    fn warn_of_stores(self, rotation: &Rotation) -> String {
+        let placements =
+            self.state.credentials().get(&rotation.credential).into_iter().flat_map(|it| &it.stores);
+        let stores = BTreeSet::from_iter(placements.map(|it| it.store.as_str()));
+        if stores.is_empty() || rotation.is_reverted() || rotation.ring.is_some() {
+            return String::new();
+        }
+        format!(
+            " Readers of {} get the new version. If it is at fault, abort the rotation before they start or reload.",
+            list_named("store", &Vec::from_iter(stores))
         )
     }
 
@@ -231,10 +246,10 @@ fn describe_halt(halting: HaltingInstance<'_>, alternative: &str) -> String {
         "get it running again or start a replacement"
     };
     let warning = if matches!(halting.cause, HaltCause::Failed(_)) {
-        " Only `revolve exec` and the agent can start another instance with the old version. With any other client, \
-         do not restart one that still works."
+        " Only `revolve exec`, the agent and the pools of client libraries from 0.6 on can start another instance \
+         with the old version. With any other client, do not restart one that still works."
     } else if matches!(halting.cause, HaltCause::Overdue | HaltCause::Down(_)) {
-        " Any instance that starts gets the new version, so do not restart one that still works."
+        " An instance that starts may get the new version, so do not restart one that still works."
     } else {
         ""
     };

@@ -6,8 +6,11 @@
 //! - The failed instance, or a replacement for it, tries the new version again, so that the halt can end. It does so only
 //!   if a replica keeps the service up meanwhile, or if it has no replicas.
 //! - While those tests are being repeated, a starting instance has to wait, because they may end the old version.
+//! - A client library's pool starts with the old version during every halt, because it tests the new one before it switches.
+//! - A version that is revoked, on hold or exposed is never chosen.
 //!
-//! An instance that starts with the old version then asks for a turn like any other.
+//! An instance that starts with the old version then asks for a turn like any other. Only a read that says that it is an
+//! instance's first gets that version. Any other reader would acknowledge the rotation with it, and never read again.
 
 use crate::{
     State,
@@ -16,6 +19,7 @@ use crate::{
         instance::RunningInstance,
     },
     name::ConsumerName,
+    process::rotation::Rotation,
     resource::{
         consumer::Consumer,
         credential::{Credential, Version},
@@ -36,6 +40,7 @@ impl State {
         let can_wait = self.has_restart_budget()
             && rotation.ring.is_none()
             && rotation.reverting.is_none()
+            && !rotation.replaces_exposed_value()
             && credential.current > Some(old.number)
             && self.condition_of(&credential.name, old.number) == ValueCondition::Working;
         if !can_wait {
@@ -44,7 +49,7 @@ impl State {
         let consumer = self.consumers().get(consumer)?;
         let must_wait = fallback.is_some()
             || self.is_current_refused(credential)
-            || self.must_avoid_new_version((consumer, instance), credential, rotation.published_revision?);
+            || self.must_avoid_new_version((consumer, instance), credential, rotation);
         must_wait.then_some(old)
     }
 
@@ -60,12 +65,16 @@ impl State {
         &self,
         (consumer, instance): (&Consumer, &str),
         credential: &Credential,
-        revision: u64,
+        rotation: &Rotation,
     ) -> bool {
-        let Some(own) = self.instances().get(&(consumer.name.clone(), instance.to_owned())) else {
-            return false;
-        };
+        let Some(revision) = rotation.published_revision else { return false };
         let now = self.now();
+        let own = self.instances().get(&(consumer.name.clone(), instance.to_owned()));
+        // A client library names no program, and may read before it connects to the feed.
+        let Some(own) = own.filter(|row| row.status.program != 0) else {
+            return consumer.has_failed_instance(revision)
+                || !self.halting_instances(rotation, now).is_empty();
+        };
         let has_failed =
             |name: &str| consumer.failures().any(|(failed, it)| failed == name && it.revision == revision);
         let holds_new =

@@ -2,9 +2,10 @@
 
 use super::*;
 use crate::{
-    apply::tests::machine::{failed, unknown},
-    command::{LoginCheckResult, RecordLoginChecks},
+    apply::tests::machine::{alternating, failed, unknown},
+    command::{LoginCheckResult, PutStore, RecordLoginChecks},
     process::attempt::{FailureClass, KeepReason, Liveness, StepFailure},
+    resource::credential::SecretPlacement,
 };
 
 impl Rollout {
@@ -156,6 +157,42 @@ fn the_old_version_is_handed_out_only_while_it_works_and_the_new_one_does_not() 
     assert_eq!(rollout.start_version("c", WEB), 1);
     rollout.machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::KeyCompromise));
     assert_eq!(rollout.start_version("c", WEB), 2);
+}
+
+#[test]
+fn a_library_starts_with_the_old_version_during_a_halt_unless_that_is_exposed() {
+    // The failed instance, another known one, and one that has yet to connect.
+    for instance in ["a", "b", "new"] {
+        let start_version = |it: &Rollout| {
+            let old = it
+                .machine
+                .state
+                .old_version_to_start_with((&name("edge"), instance), &it.machine.credential());
+            old.map_or(2, |version| version.number)
+        };
+        let mut rollout = Rollout::start(2, &["a", "b"]);
+        assert_eq!(start_version(&rollout), 2, "{instance}");
+        rollout.fail("a");
+        assert_eq!(start_version(&rollout), 1, "{instance}");
+        rollout.machine.state.waive_reader_guard(rollout.id);
+        assert_eq!(start_version(&rollout), 2, "{instance}");
+    }
+}
+
+#[test]
+fn a_halt_names_the_stores_that_hold_the_new_version() {
+    let mut machine = Machine::alternating();
+    machine.ok(PutStore { name: name("files"), kind: "file".into(), params: [].into(), access: None });
+    let placement = SecretPlacement { store: name("files"), path: "orders".into(), keys: Default::default() };
+    machine.ok(PutCredential { stores: vec![placement], ..credential("orders-db", alternating()) });
+    let mut rollout = Rollout::serving(machine, 2, &["a", "b"]);
+    rollout.publish(&["a", "b"]);
+    rollout.fail("a");
+    let text = rollout.halted().remove(0);
+    assert!(
+        text.contains("Readers of store `files` get the new version. If it is at fault, abort"),
+        "{text}"
+    );
 }
 
 fn kept(reason: KeepReason) -> StepOutcome {

@@ -110,7 +110,7 @@ public final class RevolveClient {
         return "/v1/credentials/" + URLEncoder.encode(checkName(name), UTF_8);
     }
 
-    private Login read(String credential, Map<String, String> headers) {
+    Login read(String credential, Map<String, String> headers) {
         return transport.call(new Request(credentialPath(credential) + "/secret", headers, null), Login.class);
     }
 }

@@ -43,7 +43,9 @@ public class RevolveDataSource extends HikariDataSource {
 
     // Only the follower's thread uses these fields.
     private final List<Update> pending = new ArrayList<>();
-    private boolean needsLogin;
+    /** Set at first, because a pool starts with the previous version during a halted rollout. */
+    private boolean needsLogin = true;
+
     private long evictedAt = System.nanoTime();
 
     /**
@@ -68,7 +70,7 @@ public class RevolveDataSource extends HikariDataSource {
             throw error;
         }
         try {
-            var login = client.secret(credential);
+            var login = client.read(credential, Map.of("revolve-starting-instance", this.instance));
             config.copyStateTo(this);
             if (getJdbcUrl() == null) {
                 setJdbcUrl(targetUrl(login.connection()));
