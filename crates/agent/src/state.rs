@@ -111,9 +111,17 @@ impl FileFingerprint {
         fs::read(path).is_ok_and(|bytes| sha256_hex(&bytes) == self.text)
     }
 
-    /// Whether the file at `path` can be read, and has other contents.
-    pub fn is_overwritten(&self, path: &Path) -> bool {
-        fs::read(path).is_ok_and(|bytes| sha256_hex(&bytes) != self.text)
+    /// Why the file at `path` may have other contents. An application may remove the file that it has read.
+    pub fn describe_change(&self, path: &Path) -> Option<String> {
+        let shown = path.display();
+        match fs::read(path) {
+            Ok(bytes) if sha256_hex(&bytes) == self.text => None,
+            Ok(_) => Some(format!(
+                "another program has overwritten `{shown}`; stop it from doing so, and restart the agent"
+            )),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(error) => Some(format!("failed to read `{shown}`, which may hold an old value: {error}")),
+        }
     }
 }
 

@@ -4,10 +4,10 @@
 //!   when the next replica would already be restarting. So the check must keep passing before the acknowledgement.
 //! - After the acknowledgement, the check runs in the background, so that it delays no event. Repeated failures are
 //!   reported on the event that announced the version, which halts the rotation. A check that passes ends that halt.
-//! - The background check also fails if another tool has overwritten a file, because it may hold the previous version again.
-//! - Of a key ring, only the files are checked, in all three phases. A failure is reported on all events of the rotation,
-//!   because only the cluster knows which one it waits for.
-//! - A failed check restarts nothing. The checks stop when the previous version is retired or revoked.
+//! - The background check also fails if a file is overwritten or unreadable, because it may hold the previous version again.
+//! - Of a key ring, only the files are checked, in all three phases and afterwards, because no event ends the last one. A
+//!   failure is reported on all events of the rotation, because only the cluster knows which one it waits for.
+//! - A failed check restarts nothing. Once the previous version is retired or revoked, a changed file is only logged.
 //! - The recorded cursor stays before that event, so that a restarted agent resumes the checks.
 
 use std::{
@@ -39,15 +39,14 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL_AFTER_FAILURE: Duration = Duration::from_secs(2);
 /// This many failures in a row are reported.
 const FAILURE_THRESHOLD: u32 = 3;
-/// How long a ring is checked after its old key has left. No event announces the end of that phase.
-const LAST_PHASE_CHECK_TIME: Duration = Duration::from_secs(3600);
+const FILE_CHECK_INTERVAL_AFTER_OVERLAP: Duration = Duration::from_secs(300);
 
 /// The acknowledged events of a key ring's rotation.
 #[derive(Default)]
 struct RingEvents {
     ranges: BTreeSet<(u64, u64)>,
-    /// When the ring without the old key was acknowledged.
-    dropped_at: Option<Instant>,
+    /// Whether the ring without the old key was acknowledged.
+    has_dropped_key: bool,
 }
 
 /// What is checked about one acknowledged version.
@@ -71,6 +70,7 @@ pub(super) struct OverlapChecks {
     pub problem: String,
     /// Whether the cluster may have recorded a failure.
     has_reported_failure: bool,
+    files_checked_at: Option<Instant>,
 }
 
 impl OverlapChecks {
@@ -159,12 +159,12 @@ impl<H: ValueSink> FeedFollower<H> {
         }
         if ring.len() > 1 {
             let events = self.overlap.rings.entry(name.to_owned()).or_default();
-            if events.dropped_at.take().is_some() {
+            if std::mem::take(&mut events.has_dropped_key) {
                 events.ranges.clear();
             }
             events.ranges.extend(ranges);
         } else if let Some(events) = self.overlap.rings.get_mut(name) {
-            *events = RingEvents { ranges, dropped_at: Some(Instant::now()) };
+            *events = RingEvents { ranges, has_dropped_key: true };
         }
     }
 
@@ -176,9 +176,7 @@ impl<H: ValueSink> FeedFollower<H> {
         let mut checks = Vec::from_iter(checks);
         for (name, events) in &self.overlap.rings {
             let files = self.sink.written_files(name);
-            let is_over = events.dropped_at.is_some_and(|at| at.elapsed() >= LAST_PHASE_CHECK_TIME)
-                && !self.overlap.is_failing();
-            if !is_over && !files.is_empty() && self.is_known_instance() {
+            if !files.is_empty() && self.is_known_instance() {
                 let check = || OverlapCheck { command: None, files: files.clone() };
                 checks.extend(events.ranges.iter().map(|range| (check(), *range)));
             }
@@ -193,6 +191,9 @@ impl<H: ValueSink> FeedFollower<H> {
             .credentials
             .iter()
             .all(|(name, pending)| self.held_value(name, pending).progress == ValueProgress::InUse);
+        if has_every_value {
+            self.warn_of_changed_files();
+        }
         if checks.is_empty() || !has_every_value || *self.is_stopping.borrow() {
             self.overlap.reset();
             return Ok(());
@@ -226,6 +227,19 @@ impl<H: ValueSink> FeedFollower<H> {
         Ok(())
     }
 
+    /// Outside an overlap there is no rotation to halt, so the log is the only place to say so.
+    fn warn_of_changed_files(&mut self) {
+        if self.overlap.files_checked_at.is_some_and(|at| at.elapsed() < FILE_CHECK_INTERVAL_AFTER_OVERLAP) {
+            return;
+        }
+        self.overlap.files_checked_at = Some(Instant::now());
+        for (path, fingerprint) in self.credentials.keys().flat_map(|name| self.sink.written_files(name)) {
+            if let Some(change) = fingerprint.describe_change(&path) {
+                tracing::warn!("{change}");
+            }
+        }
+    }
+
     /// The check of `version`, if that is installed and another version still works.
     fn overlap_check(&self, name: &str, pending: &PendingWork, version: u32) -> Option<OverlapCheck> {
         let is_overlapping = self.sink.installed(name).is_some_and(|it| it.version == version)
@@ -241,11 +255,8 @@ impl<H: ValueSink> FeedFollower<H> {
 
 async fn run_all(checks: Vec<OverlapCheck>) -> Result<(), String> {
     for OverlapCheck { command, files } in checks {
-        if let Some((path, _)) = files.iter().find(|(path, fingerprint)| fingerprint.is_overwritten(path)) {
-            return Err(format!(
-                "another program has overwritten `{}`; stop it from doing so, and restart the agent",
-                path.display()
-            ));
+        if let Some(change) = files.iter().find_map(|(path, fingerprint)| fingerprint.describe_change(path)) {
+            return Err(change);
         }
         if let Some(command) = command
             && let Err(error) = command.run().await

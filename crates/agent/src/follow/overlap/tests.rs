@@ -66,7 +66,7 @@ async fn a_restarted_agent_repeats_a_failed_check_before_it_reports_a_failure() 
 }
 
 #[tokio::test]
-async fn a_file_that_is_overwritten_during_the_overlap_fails_the_check() {
+async fn a_file_that_is_overwritten_or_unreadable_during_the_overlap_fails_the_check() {
     for check in [Vec::new(), vec!["true".to_owned()]] {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("db.env");
@@ -78,6 +78,9 @@ async fn a_file_that_is_overwritten_during_the_overlap_fails_the_check() {
         assert!(run().await.unwrap_err().contains("has overwritten"));
         fs::remove_file(&path).unwrap();
         assert_eq!(run().await, Ok(()), "an application may remove the file that it has read");
+        // Unlike a file without permissions, a directory is unreadable even for root.
+        fs::create_dir(&path).unwrap();
+        assert!(run().await.unwrap_err().contains("failed to read"));
     }
 }
 
