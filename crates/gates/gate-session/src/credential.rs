@@ -293,6 +293,11 @@ impl TrackedCredential {
         state.failure.as_ref().map(ToString::to_string).or_else(|| state.http_refusal(condition))
     }
 
+    /// Whether an HTTP upstream refuses the version that `condition` waits for.
+    pub fn is_refused_over_http(&self, condition: EnforcementCondition) -> bool {
+        self.state.borrow().http_refusal(condition).is_some()
+    }
+
     /// Whether `condition` is about a version that neither the gate nor a request has tested.
     pub fn is_untested(&self, condition: EnforcementCondition) -> bool {
         let state = self.state.borrow();
@@ -488,9 +493,7 @@ impl CredentialVersions {
     fn http_refusal(&self, condition: EnforcementCondition) -> Option<String> {
         let version = self.rotated_to(condition)?;
         let (number, status) = (version.number, lock(&version.responses).refusal()?);
-        Some(format!(
-            "the upstream has responded to version {number} with {status} at a path where it has never worked"
-        ))
+        Some(format!("the upstream refuses version {number} with {status} at one or more paths"))
     }
 
     /// Whether `condition` covers a version that has halted the rollout, possibly at a path that this gate does not know.

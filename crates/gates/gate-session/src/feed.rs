@@ -2,6 +2,7 @@
 //! the feed from the beginning and acknowledges again. That is idempotent, and no unfinished event is lost.
 
 use std::{
+    collections::BTreeMap,
     convert::Infallible,
     ops::RangeInclusive,
     sync::{Arc, Mutex},
@@ -76,6 +77,8 @@ pub(super) struct PendingAcks {
     entries: Vec<PendingRevisions>,
     /// The enforced revisions whose new key no request has tested.
     untested: Vec<u64>,
+    /// For each credential in an overlap, the revision and the condition of the event that began it.
+    overlaps: BTreeMap<String, (u64, EnforcementCondition)>,
     /// The blocker that was last reported to the cluster, and when.
     reported_blocker: Option<(String, Instant)>,
 }
@@ -273,14 +276,17 @@ impl PendingAcks {
     /// Applies an event. One about a lease or another credential has no condition: the gate holds no version for it,
     /// and sessions are cut by reviews.
     pub fn apply_event(&mut self, gate: &GateContext, event: &v1::Event) {
-        let credential = gate.credentials.get(&event.credential);
-        self.add(
-            event.revision,
-            credential
-                .map(|credential| (credential.name.clone(), credential.apply_event(event)))
-                .into_iter()
-                .collect(),
-        );
+        let mut conditions = Vec::new();
+        if let Some(credential) = gate.credentials.get(&event.credential) {
+            let condition = credential.apply_event(event);
+            conditions.push((credential.name.clone(), condition));
+            if event.kind() == v1::EventKind::CredentialRotated {
+                self.overlaps.insert(credential.name.clone(), (event.revision, condition));
+            } else if event.kind() == v1::EventKind::CredentialRevoked && event.reason_code != "hold" {
+                self.overlaps.remove(&credential.name);
+            }
+        }
+        self.add(event.revision, conditions);
         gate.progress.notify_one();
     }
 
@@ -295,6 +301,7 @@ impl PendingAcks {
 
     /// Returns the first range of revisions that can be acknowledged, and logs what blocks the others.
     pub fn next_enforced_range(&mut self, gate: &GateContext) -> Option<RangeInclusive<u64>> {
+        self.reopen_refused_rotations(gate);
         let now = Instant::now();
         for entry in &mut self.entries {
             let is_warning_due = now >= entry.warn_at;
@@ -389,20 +396,26 @@ impl PendingAcks {
         self.reported_blocker = None;
     }
 
+    /// Makes an acknowledged rotation pending again if the upstream refuses its key during the overlap. The failure is then
+    /// reported, and the rotation is acknowledged once more when the key works.
+    fn reopen_refused_rotations(&mut self, gate: &GateContext) {
+        for (name, &(revision, condition)) in &self.overlaps {
+            let is_pending = self.entries.iter().any(|entry| entry.revisions.contains(&revision));
+            if !is_pending && gate.credential(name).is_refused_over_http(condition) {
+                let index = self.entries.partition_point(|entry| *entry.revisions.end() < revision);
+                let entry = PendingRevisions::new(revision..=revision, vec![(name.clone(), condition)]);
+                self.entries.insert(index, entry);
+            }
+        }
+    }
+
     /// Adds the range from the previous revision up to this one. It may include events that this consumer never
     /// receives, because an acknowledgement applies only to its own.
     fn add(&mut self, revision: u64, conditions: Vec<(String, EnforcementCondition)>) {
         if revision <= self.last_revision {
             return;
         }
-        let (revisions, now) = (self.last_revision + 1..=revision, Instant::now());
-        let entry = PendingRevisions {
-            revisions,
-            conditions,
-            warn_at: now + BLOCKED_WARNING_DELAY,
-            received_at: now,
-            reported_failure: None,
-        };
+        let entry = PendingRevisions::new(self.last_revision + 1..=revision, conditions);
         self.last_revision = revision;
         if !self.entries.last_mut().is_some_and(|last| last.try_merge(&entry)) {
             self.entries.push(entry);
@@ -411,6 +424,17 @@ impl PendingAcks {
 }
 
 impl PendingRevisions {
+    fn new(revisions: RangeInclusive<u64>, conditions: Vec<(String, EnforcementCondition)>) -> Self {
+        let now = Instant::now();
+        Self {
+            revisions,
+            conditions,
+            warn_at: now + BLOCKED_WARNING_DELAY,
+            received_at: now,
+            reported_failure: None,
+        }
+    }
+
     /// Extends this range by `next` if both are enforced and adjacent. Returns whether it did.
     fn try_merge(&mut self, next: &Self) -> bool {
         let can_merge = self.conditions.is_empty()

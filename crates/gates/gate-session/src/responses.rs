@@ -27,6 +27,8 @@ struct RouteResponses {
     was_accepted: bool,
     /// The status of the last refusal.
     refusal: Option<u16>,
+    /// Whether a 401 has followed the last success. A 403 does not count here, because it may concern one object.
+    is_unauthorized: bool,
 }
 
 impl Route {
@@ -61,8 +63,10 @@ impl ResponseLog {
         let responses = self.routes.entry(if has_room { route } else { Route::default() }).or_default();
         if !is_success {
             responses.refusal = Some(status);
+            responses.is_unauthorized |= status == 401;
             return false;
         }
+        responses.is_unauthorized = false;
         !std::mem::replace(&mut responses.was_accepted, true)
     }
 
@@ -74,10 +78,13 @@ impl ResponseLog {
     /// worked and never got that status.
     pub fn refusal(&self) -> Option<u16> {
         let works_nowhere = !self.was_accepted();
-        self.routes.iter().filter(|(_, responses)| !responses.was_accepted).find_map(|(route, responses)| {
-            let is_regression = self.expected.get(route).is_some_and(|old| old.refusal != responses.refusal);
-            if works_nowhere || is_regression { responses.refusal } else { None }
-        })
+        self.routes.iter().filter(|(_, it)| !it.was_accepted || it.is_unauthorized).find_map(
+            |(route, responses)| {
+                let is_regression =
+                    self.expected.get(route).is_some_and(|old| old.refusal != responses.refusal);
+                if works_nowhere || is_regression { responses.refusal } else { None }
+            },
+        )
     }
 
     /// Whether a success can be told from that of a public path: the previous key's routes are known, or a route that has

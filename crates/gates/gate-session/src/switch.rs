@@ -103,7 +103,7 @@ mod tests {
         atomic::{AtomicBool, Ordering},
     };
 
-    use api::v1::EventKind::{CredentialRestored, CredentialRotated};
+    use api::v1::EventKind::{CredentialRestored, CredentialRevoked, CredentialRotated};
     use futures::FutureExt as _;
     use tokio::time::Instant;
 
@@ -221,6 +221,32 @@ mod tests {
                 new.record_response_to("GET", path, status);
             }
             assert_eq!(pending.next_enforced_range(gate), Some(1..=1));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_refusal_after_the_acknowledgement_is_reported_while_the_old_key_works() {
+        for is_old_key_retired in [false, true] {
+            let (fixture, mut pending) = (TestGate::ready(listener()).await, PendingAcks::default());
+            let (gate, session) = (&fixture.gate, fixture.admit().await.unwrap());
+            session.login().await.unwrap().unwrap().record_response(200);
+            pending.apply_event(gate, &event(1, CredentialRotated, 2));
+            fixture.complete_fetch(2).await;
+            let new = session.login().await.unwrap().unwrap();
+            new.record_response(200);
+            if is_old_key_retired {
+                pending.apply_event(gate, &event(2, CredentialRevoked, 1));
+            }
+            let enforced = pending.next_enforced_range(gate).unwrap();
+            pending.mark_acknowledged(&enforced);
+
+            new.record_response(401);
+            assert_eq!(pending.next_enforced_range(gate), None);
+            let failure = pending.unreported_failure(gate, Instant::now() + Duration::from_secs(1));
+            let expected = (!is_old_key_retired).then_some(1..=1);
+            assert_eq!(failure.map(|(revisions, _)| revisions), expected);
+            new.record_response(200);
+            assert_eq!(pending.next_enforced_range(gate), expected);
         }
     }
 
