@@ -325,6 +325,13 @@ impl State {
         }
         if self.has_restart_budget() {
             self.update_failures(&mut consumer, ack, instance);
+            if instance.is_empty()
+                && ack.receipt == Receipt::Enforced
+                && !consumer.channel.has_server_cursor()
+            {
+                let highest = &mut consumer.unnamed_streams.enforced_up_to;
+                *highest = ack.ranges.iter().map(|(_, last)| *last).fold(*highest, u64::max);
+            }
         } else {
             self.update_rollout_below_level_6(&mut consumer, ack, instance, announced.iter().map(|it| it.0));
         }

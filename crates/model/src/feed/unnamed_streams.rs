@@ -8,6 +8,9 @@
 //! - Several streams keep an overlap going while they are open. Once they have been open together for a minute, they also
 //!   count after they have closed, because the replicas may still run. A stream that a reconnecting replica has left behind
 //!   is closed sooner than that.
+//! - Nodes also report the addresses of unnamed polls and streams. There are several replicas if two polls wait at once,
+//!   if an address returns after another one was seen, or if many addresses appear in a short time. A replica that moves
+//!   or is replaced does none of that.
 
 use std::collections::BTreeMap;
 
@@ -23,12 +26,28 @@ use crate::{
 const REPORT_INTERVAL: Span = Span::minutes(1);
 /// Longer than a node needs to notice that a connection is dead.
 const CERTAIN_AFTER: Span = Span::minutes(1);
+const MAX_ADDRESSES: usize = 16;
+/// An address that returns later than this after the last change may have been given to a replacement.
+const ADDRESS_RETURNS_WITHIN: Span = Span::hours(1);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnnamedStreams {
     nodes: Vec<NodeStreams>,
     /// When it was last certain that there were several replicas.
     certain_at: Option<Time>,
+    /// The addresses of its unnamed readers, each with the time at which it followed the one before. Bounded.
+    addresses: Vec<(String, Time)>,
+    /// The highest revision that was enforced without an instance name.
+    pub(super) enforced_up_to: u64,
+}
+
+/// A node has seen a poll or an open stream without an instance name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnnamedReader {
+    pub consumer: ConsumerName,
+    pub address: String,
+    /// Whether two polls from this address were waiting at once.
+    pub has_concurrent_polls: bool,
 }
 
 /// The number of unnamed streams that one consumer has open at one node.
@@ -88,6 +107,38 @@ impl UnnamedStreams {
             self.certain_at = Some(now);
         }
     }
+
+    fn record_reader(&mut self, reader: &UnnamedReader, now: Time) {
+        let mut are_several = reader.has_concurrent_polls;
+        let last = self.addresses.last();
+        if last.is_none_or(|(address, _)| *address != reader.address) {
+            let is_change_recent = last.is_some_and(|(_, at)| now.since(*at) < ADDRESS_RETURNS_WITHIN);
+            if let Some(index) = self.addresses.iter().position(|(address, _)| *address == reader.address) {
+                self.addresses.remove(index);
+                are_several |= is_change_recent;
+            } else if self.addresses.len() >= MAX_ADDRESSES {
+                let (_, oldest) = self.addresses.remove(0);
+                are_several |= now.since(oldest) < caps::INSTANCE_TTL;
+            }
+            self.addresses.push((reader.address.clone(), now));
+        }
+        if are_several {
+            self.certain_at = Some(now);
+        }
+    }
+}
+
+impl UnnamedReader {
+    /// Whether a node has to report it. Once several replicas are known, that is confirmed only once a minute.
+    #[must_use]
+    pub fn is_news(&self, state: &State, now: Time) -> bool {
+        let Some(consumer) = state.consumers().get(&self.consumer) else { return false };
+        let known = &consumer.unnamed_streams;
+        let has_moved = known.addresses.last().is_none_or(|(address, _)| *address != self.address);
+        state.has_restart_budget()
+            && (has_moved || self.has_concurrent_polls)
+            && known.certain_at.is_none_or(|at| now.since(at) >= REPORT_INTERVAL)
+    }
 }
 
 impl State {
@@ -104,6 +155,15 @@ impl State {
         // A consumer that declares several instances cannot acknowledge without a name.
         self.required_consumers_of(rotation)
             .filter(|consumer| consumer.instances <= 1 && has_several(&consumer.unnamed_streams))
+            .map(|consumer| consumer.name.to_string())
+            .collect()
+    }
+
+    /// The required consumers for which an acknowledgement without a name has stood for all replicas.
+    pub(crate) fn consumers_acknowledged_without_name(&self, rotation: &Rotation) -> Vec<String> {
+        let Some(revision) = rotation.published_revision else { return Vec::new() };
+        self.required_consumers_of(rotation)
+            .filter(|consumer| consumer.unnamed_streams.enforced_up_to >= revision)
             .map(|consumer| consumer.name.to_string())
             .collect()
     }
@@ -127,6 +187,11 @@ impl State {
             }
         }
         reports
+    }
+
+    pub(super) fn record_unnamed_reader(&mut self, reader: &UnnamedReader) {
+        let now = self.now();
+        self.update_consumer_progress(&reader.consumer, |it| it.unnamed_streams.record_reader(reader, now));
     }
 
     pub(super) fn record_unnamed_streams(&mut self, report: &UnnamedStreamReport) {

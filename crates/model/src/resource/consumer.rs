@@ -108,7 +108,7 @@ pub struct Consumer {
     /// The instances that have expired without reporting a shutdown, by name. Bounded.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub(crate) lost_instances: BTreeMap<String, LostInstance>,
-    /// Its open feed streams that have no instance name.
+    /// What is known of its replicas that send no instance name.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub(crate) unnamed_streams: UnnamedStreams,
 }

@@ -12,7 +12,7 @@ use crate::{
     feed::{
         budget::{InstanceConnection, InstanceState, InstanceStatus, SHORT_RUN, StateReport, ValueCondition},
         instance::{InstanceKey, ReportInstance, RunningInstance, check_instance_name},
-        unnamed_streams::UnnamedStreamReport,
+        unnamed_streams::{UnnamedReader, UnnamedStreamReport},
     },
     hooks::{self, CoreEvent},
     level::Level,
@@ -42,6 +42,8 @@ pub struct ConfirmConnections {
     pub connections: BTreeMap<ConsumerName, Vec<(String, InstanceConnection, bool)>>,
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub unnamed_streams: Vec<UnnamedStreamReport>,
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub unnamed_readers: Vec<UnnamedReader>,
 }
 
 /// An instance reports its state, and may ask to restart.
@@ -136,7 +138,10 @@ impl Apply for ConfirmConnections {
         for report in &self.unnamed_streams {
             state.record_unnamed_streams(report);
         }
-        if !self.unnamed_streams.is_empty() {
+        for reader in &self.unnamed_readers {
+            state.record_unnamed_reader(reader);
+        }
+        if !self.unnamed_streams.is_empty() || !self.unnamed_readers.is_empty() {
             hooks::announce(state, CoreEvent::ConsumerProgressed);
         }
         Ok(CommandEffect::Changed)

@@ -93,7 +93,11 @@ impl State {
     }
 
     fn add_unknown_replicas(&self, rotation: &Rotation, note: Note) -> Note {
-        let unknown = self.unknown_replica_notes(rotation);
+        let mut unknown = self.unknown_replica_notes(rotation);
+        let nameless = self.consumers_acknowledged_without_name(rotation);
+        if !nameless.is_empty() {
+            unknown.push(note!(AcknowledgedWithoutName, nameless.join(", ")));
+        }
         if unknown.is_empty() { note } else { Note::list([note].into_iter().chain(unknown)) }
     }
 

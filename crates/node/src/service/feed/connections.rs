@@ -10,7 +10,7 @@ use std::{
 use model::{
     State, caps,
     command::{ConfirmConnections, ReportInstance},
-    feed::budget::InstanceConnection,
+    feed::{budget::InstanceConnection, unnamed_streams::UnnamedReader},
     name::ConsumerName,
     time::{Span, Time},
 };
@@ -29,8 +29,25 @@ const MAX_PER_COMMAND: usize = 2_000;
 pub(crate) struct InstanceConnections {
     by_id: Mutex<BTreeMap<u64, TrackedConnection>>,
     closed: Notify,
-    /// The number of open streams without an instance name, for each consumer that has any.
-    unnamed: Mutex<BTreeMap<ConsumerName, usize>>,
+    unnamed: Mutex<BTreeMap<UnnamedKey, UnnamedRequests>>,
+}
+
+/// A consumer, and the address from which it reads the feed without an instance name.
+type UnnamedKey = (ConsumerName, String);
+
+/// The requests that are open. An entry stays for one round after the last has finished, so that a short poll is seen.
+#[derive(Default)]
+struct UnnamedRequests {
+    streams: usize,
+    polls: usize,
+    /// Whether two polls were open at once since the last round.
+    had_concurrent_polls: bool,
+}
+
+impl UnnamedRequests {
+    const fn count_mut(&mut self, is_poll: bool) -> &mut usize {
+        if is_poll { &mut self.polls } else { &mut self.streams }
+    }
 }
 
 #[derive(Clone)]
@@ -48,16 +65,27 @@ pub(super) struct ConnectionGuard<'a> {
     id: u64,
 }
 
-/// The stream counts as open until this is dropped.
-pub(super) struct UnnamedStreamGuard<'a> {
+/// The stream or poll counts as open until this is dropped.
+pub(super) struct UnnamedRequestGuard<'a> {
     connections: &'a InstanceConnections,
-    consumer: ConsumerName,
+    key: UnnamedKey,
+    is_poll: bool,
 }
 
 impl InstanceConnections {
-    pub(super) fn track_unnamed(&self, consumer: ConsumerName) -> UnnamedStreamGuard<'_> {
-        *self.lock_unnamed().entry(consumer.clone()).or_default() += 1;
-        UnnamedStreamGuard { connections: self, consumer }
+    pub(super) fn track_unnamed(
+        &self,
+        consumer: &ConsumerName,
+        address: &str,
+        is_poll: bool,
+    ) -> UnnamedRequestGuard<'_> {
+        let key = (consumer.clone(), address.to_owned());
+        let mut unnamed = self.lock_unnamed();
+        let requests = unnamed.entry(key.clone()).or_default();
+        *requests.count_mut(is_poll) += 1;
+        requests.had_concurrent_polls |= requests.polls > 1;
+        drop(unnamed);
+        UnnamedRequestGuard { connections: self, key, is_poll }
     }
 
     pub(super) fn track(
@@ -96,12 +124,27 @@ impl InstanceConnections {
     }
 
     fn unnamed_confirmation(&self, consensus: &dyn Consensus) -> Option<ConfirmConnections> {
-        let open = self.lock_unnamed().clone();
-        let mut unnamed_streams =
-            consensus.local().due_unnamed_stream_reports(consensus.view().node, &open, consensus.now());
-        // The others stay due for the next round.
-        unnamed_streams.truncate(MAX_PER_COMMAND);
-        (!unnamed_streams.is_empty()).then(|| ConfirmConnections { unnamed_streams, ..Default::default() })
+        let (mut open, mut unnamed_readers) = (BTreeMap::<ConsumerName, usize>::new(), Vec::new());
+        self.lock_unnamed().retain(|(consumer, address), requests| {
+            *open.entry(consumer.clone()).or_default() += requests.streams;
+            unnamed_readers.push(UnnamedReader {
+                consumer: consumer.clone(),
+                address: address.clone(),
+                has_concurrent_polls: std::mem::replace(
+                    &mut requests.had_concurrent_polls,
+                    requests.polls > 1,
+                ),
+            });
+            requests.streams + requests.polls > 0
+        });
+        let (state, now) = (consensus.local(), consensus.now());
+        let mut unnamed_streams = state.due_unnamed_stream_reports(consensus.view().node, &open, now);
+        unnamed_readers.retain(|reader| reader.is_news(&state, now));
+        // The others are due again in the next round, or with their next poll.
+        unnamed_streams.truncate(MAX_PER_COMMAND / 2);
+        unnamed_readers.truncate(MAX_PER_COMMAND / 2);
+        let command = ConfirmConnections { unnamed_streams, unnamed_readers, ..Default::default() };
+        (command != ConfirmConnections::default()).then_some(command)
     }
 
     /// Returns the connections to report, and forgets the closed ones that the state no longer has.
@@ -145,16 +188,16 @@ impl InstanceConnections {
         self.by_id.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn lock_unnamed(&self) -> MutexGuard<'_, BTreeMap<ConsumerName, usize>> {
+    fn lock_unnamed(&self) -> MutexGuard<'_, BTreeMap<UnnamedKey, UnnamedRequests>> {
         self.unnamed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Drop for UnnamedStreamGuard<'_> {
+impl Drop for UnnamedRequestGuard<'_> {
     fn drop(&mut self) {
-        let mut open = self.connections.lock_unnamed();
-        if let Some(count) = open.remove(&self.consumer).filter(|count| *count > 1) {
-            open.insert(self.consumer.clone(), count - 1);
+        let mut unnamed = self.connections.lock_unnamed();
+        if let Some(requests) = unnamed.get_mut(&self.key) {
+            *requests.count_mut(self.is_poll) -= 1;
         }
     }
 }

@@ -106,6 +106,11 @@ impl FeedHandler {
         let reader = instance::instance_report(&request, &view);
         let _connection =
             reader.as_ref().map(|it| self.context.connections.track(it, InstanceConnection::Polling));
+        let _unnamed = if let (FeedView::Own(consumer), None) = (&view, &reader) {
+            Some(self.context.connections.track_unnamed(consumer, &call.address, true))
+        } else {
+            None
+        };
         if let Some(reader) = &reader
             && let Err(error) = instance::report_instance(&call, reader).await
         {
@@ -191,7 +196,7 @@ impl FeedHandler {
         };
         stream::open_stream(call, |call, sender| async move {
             let _unnamed = if let (FeedView::Own(consumer), None) = (&view, &connect) {
-                Some(call.context.connections.track_unnamed(consumer.clone()))
+                Some(call.context.connections.track_unnamed(consumer, &call.address, false))
             } else {
                 None
             };

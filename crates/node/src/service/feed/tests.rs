@@ -528,3 +528,32 @@ async fn a_checkpoint_names_the_last_revision_of_the_readers_stream() {
     assert_eq!(get_checkpoint("operator", all.clone()).await.unwrap().revision, 4);
     assert_eq!(get_checkpoint("gate", all).await.unwrap_err().code(), tonic::Code::PermissionDenied);
 }
+
+/// A poll of the consumer `gate`, without an instance name, that waits for a long time.
+fn long_poll(node: &TestNode) -> Request<PollOptions> {
+    let watch = watch_after(node.context.consensus.local().revision());
+    node.request("gate", PollOptions { watch, wait: 2 * TIMEOUT, limit: 1, instance: None })
+}
+
+#[tokio::test]
+async fn unnamed_polls_that_wait_at_once_are_reported() {
+    let node = node().upgraded();
+    let feed = node.feed();
+    let is_reported = || {
+        node.cluster.proposed_commands().iter().any(|(_, command)| {
+            matches!(command, Command::ConfirmConnections(it)
+                if it.unnamed_readers.iter().any(|reader| reader.has_concurrent_polls))
+        })
+    };
+    let reported = async {
+        while !is_reported() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::select! {
+        _ = futures::future::join(feed.poll(long_poll(&node)), feed.poll(long_poll(&node))) => {
+            panic!("the polls have ended without a report")
+        }
+        () = reported => {}
+    }
+}

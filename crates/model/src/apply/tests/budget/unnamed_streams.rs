@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::name::NodeId;
+use crate::{feed::unnamed_streams::UnnamedReader, name::NodeId};
 
 impl Rollout {
     /// For some seconds, each of these nodes has this many unnamed streams. Returns the number of log entries.
@@ -77,4 +77,45 @@ fn unnamed_readers_do_not_delay_declared_instances() {
         rollout.enforce(instance);
     }
     assert!(rollout.is_acknowledged());
+}
+
+#[test]
+fn unnamed_pollers_get_the_full_overlap_unless_one_replica_could_have_made_their_polls() {
+    // The host of each poll, the seconds between two polls, and whether they wait at once.
+    let cases = [
+        (vec![1, 1, 1], 10, false, false),
+        (vec![1, 1, 2, 2, 3], 10, false, false),
+        (vec![1, 2, 1], 7_200, false, false),
+        (Vec::from_iter(1..40), 60, false, false),
+        (vec![1], 10, true, true),
+        (vec![1, 2, 1], 10, false, true),
+        (vec![1, 2, 3, 1], 600, false, true),
+        (Vec::from_iter(1..40), 1, false, true),
+    ];
+    for (hosts, seconds, has_concurrent_polls, are_several) in cases {
+        let mut rollout = Rollout::serving(Machine::alternating(), 0, &[]);
+        for host in &hosts {
+            rollout.machine.wait(Span::seconds(seconds));
+            let address = format!("10.0.0.{host}");
+            let reader = UnnamedReader { consumer: name("edge"), address, has_concurrent_polls };
+            if reader.is_news(&rollout.machine.state, rollout.machine.state.now()) {
+                rollout
+                    .machine
+                    .ok(ConfirmConnections { unnamed_readers: vec![reader], ..Default::default() });
+            }
+        }
+        rollout.acknowledge_without_name();
+        assert_eq!(rollout.is_acknowledged(), !are_several, "{hosts:?} {seconds}");
+    }
+}
+
+#[test]
+fn the_history_says_when_an_unnamed_acknowledgement_stood_for_all_replicas() {
+    for instance in ["", "a"] {
+        let mut rollout = Rollout::rotating(0, &[]);
+        rollout.enforce(instance);
+        let history = rollout.machine.rotation(rollout.id).history;
+        let says_so = history.iter().any(|it| it.note.describe().contains("taken for all replicas of edge"));
+        assert_eq!(says_so, instance.is_empty());
+    }
 }

@@ -33,7 +33,7 @@ impl Move {
             },
             feed::{
                 budget::{InstanceConnection, InstanceState as S, StateReport},
-                unnamed_streams::UnnamedStreamReport,
+                unnamed_streams::{UnnamedReader, UnnamedStreamReport},
             },
         };
         let connection = InstanceConnection::Stream(1);
@@ -50,6 +50,11 @@ impl Move {
                     consumer: consumer.clone(),
                     node: crate::name::NodeId(1),
                     count: usize::from(self.c % 3),
+                }],
+                unnamed_readers: vec![UnnamedReader {
+                    consumer: consumer.clone(),
+                    address: format!("10.0.0.{}", self.b % 3),
+                    has_concurrent_polls: false,
                 }],
                 connections: [(consumer, vec![(instance, connection, flag)])].into(),
             }
