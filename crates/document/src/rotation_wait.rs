@@ -133,7 +133,11 @@ impl<'a> StateFacts<'a> {
         let job = Job::Rotation(rotation.id);
         let is_stopped_in_overlap =
             rotation.stage == RotationStage::Quarantined && effective_stage(rotation) == RotationStage::Drain;
-        let has_overlap = rotation.stage == RotationStage::Drain && rotation.ring.is_none();
+        let has_overlap = if rotation.ring.is_some() {
+            state.unknown_replica_deadline(rotation).is_some()
+        } else {
+            rotation.stage == RotationStage::Drain
+        };
         let late =
             if is_stopped_in_overlap { state.awaited_consumers(rotation).collect() } else { Vec::new() };
         let absent = late.iter().filter(|consumer| state.has_never_connected(consumer));
@@ -227,7 +231,9 @@ fn overlap_wait(code: WaitCode, text: &str, facts: &StateFacts<'_>) -> v1::Rotat
 }
 
 fn overlap_reason(state: &State, rotation: &Rotation) -> (WaitCode, &'static str) {
-    if rotation.drain_until.is_none() {
+    if rotation.ring.is_some() {
+        (WaitCode::FullOverlap, "the end of the overlap")
+    } else if rotation.drain_until.is_none() {
         (WaitCode::OverlapUntilUnused, "the old version to be unused")
     } else if rotation.is_past_deadline() {
         (WaitCode::OverlapPastDeadline, "a check that finds the old login idle")

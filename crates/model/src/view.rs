@@ -212,21 +212,27 @@ impl State {
     /// was pruned. Empty until the version is announced. For a key ring, those that its current phase waits for.
     /// An optional consumer is included while its instances are taking turns.
     pub fn awaited_consumers<'a>(&'a self, rotation: &'a Rotation) -> impl Iterator<Item = &'a Consumer> {
-        let of_ring = rotation.ring.iter().flat_map(|_| self.subscribers_of(&rotation.credential));
-        let of_login = rotation.ring.is_none().then(|| self.required_consumers_of(rotation));
         // No consumer can be using a version that is on hold, whatever it has acknowledged.
         let is_held = self.blocking_hold(rotation).is_some();
-        let required = of_ring.chain(of_login.into_iter().flatten()).filter(move |consumer| {
-            // The consumers of a login are already filtered, and may include optional ones after an abort.
-            (consumer.required || rotation.ring.is_none())
-                && self.awaited_revision(rotation, consumer).is_some_and(|revision| {
-                    is_held
-                        || !consumer.has_settled(revision)
-                        || consumer.has_failed_instance(revision)
-                        || self.holds_retiring_version(consumer, rotation)
-                })
+        let required = self.required_receipts(rotation).filter(move |&(consumer, revision)| {
+            is_held
+                || !consumer.has_settled(revision)
+                || consumer.has_failed_instance(revision)
+                || self.holds_retiring_version(consumer, rotation)
         });
-        required.chain(self.optional_consumers_taking_turns(rotation))
+        required.map(|(consumer, _)| consumer).chain(self.optional_consumers_taking_turns(rotation))
+    }
+
+    /// Each consumer with the event that it must acknowledge in `rotation`'s current phase, even if it has done so.
+    pub(crate) fn required_receipts<'a>(
+        &'a self,
+        rotation: &'a Rotation,
+    ) -> impl Iterator<Item = (&'a Consumer, u64)> {
+        let of_ring = rotation.ring.iter().flat_map(|_| self.subscribers_of(&rotation.credential));
+        // The consumers of a login may include optional ones after an abort.
+        let of_login = rotation.ring.is_none().then(|| self.required_consumers_of(rotation));
+        let consumers = of_ring.filter(|consumer| consumer.required).chain(of_login.into_iter().flatten());
+        consumers.filter_map(move |consumer| Some((consumer, self.awaited_revision(rotation, consumer)?)))
     }
 
     /// The consumers that must acknowledge `rotation`'s new version: the required ones, or after an abort those that

@@ -2,8 +2,8 @@
 //! applies from feature level 6 on.
 //!
 //! - A lost instance is not part of the fleet. It halts no restart, and does not make its consumer late for an event.
-//! - An overlap whose old version it may hold runs its full length. It cannot hold a version that was created after it was
-//!   last seen, so it delays each credential only once.
+//! - An overlap or a key ring's phase whose old version it may hold lasts for `overlapMax`. It cannot hold a version that
+//!   was created after it was last seen, so it delays each credential only once.
 //! - It is forgotten when it returns and acknowledges, when it reports a shutdown, when a new instance of its program takes
 //!   its place, or when a person says so. Each new instance takes at most one place.
 
@@ -39,7 +39,7 @@ impl State {
     #[must_use]
     pub fn lost_instances_of(&self, rotation: &Rotation) -> Vec<String> {
         let mut names = Vec::new();
-        for consumer in self.required_consumers_of(rotation) {
+        for (consumer, _) in self.required_receipts(rotation) {
             for (name, lost) in &consumer.lost_instances {
                 if self.may_hold_old_version(consumer, lost, rotation) {
                     names.push(format!("{}/{name}", consumer.name));
@@ -50,15 +50,14 @@ impl State {
     }
 
     fn may_hold_old_version(&self, consumer: &Consumer, lost: &LostInstance, rotation: &Rotation) -> bool {
-        let Some(revision) = rotation.published_revision else { return false };
+        let Some(revision) = self.awaited_revision(rotation, consumer) else { return false };
         // It may have stayed connected until its next report was due.
         let connected_until = lost.status.seen.plus(caps::INSTANCE_REPORT_INTERVAL);
         let has_existed = |number: &u32| {
             let version = self.versions().get(&(rotation.credential.clone(), *number));
             version.is_some_and(|it| it.created <= connected_until)
         };
-        rotation.ring.is_none()
-            && (lost.credentials.is_empty() || lost.credentials.contains(&rotation.credential))
+        (lost.credentials.is_empty() || lost.credentials.contains(&rotation.credential))
             && !lost.enforced_revisions.contains(&revision)
             && !consumer.waived.contains(&revision)
             && rotation.retiring.iter().any(has_existed)
@@ -154,7 +153,7 @@ impl State {
         });
         lost.enforced_revisions = revisions;
         let is_awaited = self.announced.iter().filter_map(|id| self.rotations().get(id)).any(|rotation| {
-            self.required_consumers_of(rotation).any(|it| it.name == consumer.name)
+            self.required_receipts(rotation).any(|(it, _)| it.name == consumer.name)
                 && self.may_hold_old_version(consumer, &lost, rotation)
         });
         self.update_consumer_progress(&key.0, |consumer| {

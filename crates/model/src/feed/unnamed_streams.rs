@@ -145,26 +145,26 @@ impl State {
     /// The required consumers for which one unnamed replica may acknowledge the rotation although others have not switched.
     #[must_use]
     pub fn consumers_with_unnamed_replicas(&self, rotation: &Rotation) -> Vec<String> {
-        if rotation.ring.is_some() {
-            return Vec::new();
-        }
         let has_several = |streams: &UnnamedStreams| {
             streams.time_together(self.now()).is_some()
                 || streams.certain_at.is_some_and(|at| at.plus(caps::INSTANCE_TTL) >= rotation.started)
         };
         // A consumer that declares several instances cannot acknowledge without a name.
-        self.required_consumers_of(rotation)
-            .filter(|consumer| consumer.instances <= 1 && has_several(&consumer.unnamed_streams))
-            .map(|consumer| consumer.name.to_string())
+        self.required_receipts(rotation)
+            .filter(|(consumer, revision)| {
+                consumer.instances <= 1
+                    && !consumer.waived.contains(revision)
+                    && has_several(&consumer.unnamed_streams)
+            })
+            .map(|(consumer, _)| consumer.name.to_string())
             .collect()
     }
 
     /// The required consumers for which an acknowledgement without a name has stood for all replicas.
     pub(crate) fn consumers_acknowledged_without_name(&self, rotation: &Rotation) -> Vec<String> {
-        let Some(revision) = rotation.published_revision else { return Vec::new() };
-        self.required_consumers_of(rotation)
-            .filter(|consumer| consumer.unnamed_streams.enforced_up_to >= revision)
-            .map(|consumer| consumer.name.to_string())
+        self.required_receipts(rotation)
+            .filter(|(consumer, revision)| consumer.unnamed_streams.enforced_up_to >= *revision)
+            .map(|(consumer, _)| consumer.name.to_string())
             .collect()
     }
 

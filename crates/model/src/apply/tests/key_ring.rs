@@ -1,5 +1,7 @@
 //! The three phases of a key ring's rotation.
 
+mod unknown_replicas;
+
 use super::{
     Machine,
     key_expiry::finding_texts,

@@ -7,7 +7,8 @@
 //!   over such an overlap, and then retires the old version first. From level 5 on, the overlap of an abort also runs
 //!   its full length if a gate or a store's reader may be using the aborted version without having acknowledged it.
 //! - From level 6 on, it also runs its full length while [a lost instance](crate::feed::lost_instance) or
-//!   [an unnamed replica](crate::feed::unnamed_streams) may use the old version, unless that version is exposed.
+//!   [an unnamed replica](crate::feed::unnamed_streams) may use the old version, unless that version is exposed. A
+//!   rotation that has no deadline, as of a key ring or a served certificate, waits for them for `overlapMax`.
 //! - If it expires with a consumer missing or the old version in use, the policy decides: retire, hold or abort.
 //! - `retire` becomes `hold` if the rollout has halted, or if the first use of the new version is still awaited.
 //! - `abort` becomes `hold` if the rotation was already aborted, or if the old version cannot be served.
@@ -92,7 +93,43 @@ impl State {
         notes
     }
 
-    fn add_unknown_replicas(&self, rotation: &Rotation, note: Note) -> Note {
+    /// Until when a rotation without a deadline waits for lost instances and unnamed replicas. `None` if it does not, or
+    /// no longer does.
+    #[must_use]
+    pub fn unknown_replica_deadline(&self, rotation: &Rotation) -> Option<Time> {
+        let began = if rotation.stage == RotationStage::Distribute {
+            rotation.ring.as_ref()?.staged_at?
+        } else if rotation.stage == RotationStage::Drain {
+            let announcement = self.events().get(&rotation.published_revision?);
+            announcement.map_or_else(|| rotation.stage_entered_at(), |event| event.at)
+        } else {
+            return None;
+        };
+        let deadline = began.plus(rotation.policy.overlap_max);
+        let must_wait = deadline > self.now()
+            && !rotation.replaces_exposed_value()
+            && rotation.retiring.iter().any(|number| self.is_live(&rotation.credential, *number))
+            && !self.unknown_replica_notes(rotation).is_empty();
+        must_wait.then_some(deadline)
+    }
+
+    /// A served certificate has a deadline only while it waits for unknown replicas. The deadline is removed when it is
+    /// reached, so that it is still the handshakes that end the overlap.
+    fn update_certificate_deadline(&mut self, id: RotationId) {
+        if self.level() < Level::SIXTH {
+            return;
+        }
+        let is_served =
+            |it: &&Rotation| it.stage == RotationStage::Drain && self.has_served_certificate(&it.credential);
+        let Some(rotation) = self.rotations().get(&id).filter(is_served) else { return };
+        let drain_until = self.unknown_replica_deadline(rotation);
+        if drain_until != rotation.drain_until {
+            let rotation = Rotation { drain_until, ..rotation.clone() };
+            self.write_rotation(rotation);
+        }
+    }
+
+    pub(super) fn add_unknown_replicas(&self, rotation: &Rotation, note: Note) -> Note {
         let mut unknown = self.unknown_replica_notes(rotation);
         let nameless = self.consumers_acknowledged_without_name(rotation);
         if !nameless.is_empty() {
@@ -146,6 +183,9 @@ impl State {
     fn check_overlap(&mut self, id: RotationId) {
         self.start_replica_search(id);
         let is_suspended = self.suspend_overlap_if_held(id);
+        if !is_suspended {
+            self.update_certificate_deadline(id);
+        }
         // Each of these calls may update the rotation, and returns whether the overlap has to go on.
         if self.update_job_wait(id)
             || is_suspended

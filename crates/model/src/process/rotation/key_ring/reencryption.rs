@@ -71,6 +71,15 @@ impl Apply for ReportReencryption {
             );
             return refuse(Code::NotYet, message);
         }
+        if let Some(deadline) = state.unknown_replica_deadline(&rotation) {
+            let message = format!(
+                "a disconnected or unnamed replica may still encrypt with the old key: re-encrypt and report in {}, \
+                 or see `revolve rotation get {}`",
+                deadline.since(state.now()),
+                rotation.id
+            );
+            return refuse(Code::NotYet, message);
+        }
         let reported = rotation.ring.get_or_insert_default().reencrypted.get_or_insert_default();
         if self.consumer.as_ref().is_some_and(|name| !reported.insert(name.clone())) {
             return Ok(CommandEffect::Unchanged);

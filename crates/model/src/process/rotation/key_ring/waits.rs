@@ -36,7 +36,8 @@ impl State {
         } else {
             self.drop_wait(&rotation, &credential)
         };
-        let until = wait.until.filter(|until| *until > self.now());
+        let until =
+            wait.until.filter(|until| *until > self.now()).max(self.unknown_replica_deadline(&rotation));
         rotation.ring.get_or_insert_default().wait_until = until;
         if wait.is_acknowledged && until.is_none() {
             self.finish_ring_wait(rotation, wait.note);
@@ -117,6 +118,7 @@ impl State {
         let (name, policy) = (&credential.name, credential.key_ring_policy());
         self.discard_outdated_reports(rotation);
         let has_switched = self.awaited_consumers(rotation).next().is_none()
+            && self.unknown_replica_deadline(rotation).is_none()
             && self.awaited_certificates(rotation).next().is_none()
             && rotation.job_wait_until.is_none()
             && rotation.to.is_some_and(|to| !self.is_held(name, to));
@@ -159,7 +161,8 @@ impl State {
         let (before, id, stage) = (self.content_digest(), rotation.id, rotation.stage);
         // A repeated retirement passes through this wait again, and the history already has the entry.
         if rotation.failed_retirements == 0 {
-            self.add_history_entry(&mut rotation, code.into());
+            let note = self.add_unknown_replicas(&rotation, code.into());
+            self.add_history_entry(&mut rotation, note);
         }
         if stage == RotationStage::ProveRefused {
             rotation.ring.get_or_insert_default().is_dropped = true;
