@@ -22,7 +22,7 @@ use crate::{
     hooks::{self, CoreEvent},
     name::{ConsumerName, CredentialName, TargetName},
     process::rotation::Rotation,
-    resource::consumer::Consumer,
+    resource::consumer::{Consumer, RevisionSet},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +32,8 @@ pub struct LostInstance {
     credentials: Vec<CredentialName>,
     /// The events of open rotations that it has enforced.
     enforced_revisions: BTreeSet<u64>,
+    /// Its receipts for events that were still open, which it does not repeat if it returns.
+    receipts: Option<RevisionSet>,
 }
 
 impl State {
@@ -84,7 +86,19 @@ impl State {
                 .into_iter()
                 .filter(has_enforced)
                 .collect(),
+            receipts: consumer.instance_enforced.get(&key.1).cloned(),
         })
+    }
+
+    /// Gives an instance that resumes the feed the receipts that it had when it was lost.
+    pub(super) fn restore_receipts_of_lost_instance(&mut self, key: &InstanceKey, program: u32) {
+        let Some(consumer) = self.consumers().get(&key.0) else { return };
+        let lost = consumer.lost_instances.get(&key.1).filter(|it| it.status.program == program);
+        let Some(receipts) = lost.and_then(|it| it.receipts.clone()) else { return };
+        let mut consumer = consumer.clone();
+        consumer.lost_instances.entry(key.1.clone()).and_modify(|it| it.receipts = None);
+        consumer.instance_enforced.entry(key.1.clone()).or_insert(receipts);
+        self.recount_instances(consumer);
     }
 
     /// Records a lost instance. Beyond the limit, the one that has been gone longest is dropped.

@@ -108,6 +108,9 @@ impl Apply for ConnectInstance {
         // The instance may fill the vacancy that a departed one has left.
         let running = state.running_instances(consumer).count();
         state.update_consumer_progress(consumer, |it| it.departed = it.departed.min(it.vacancies(running)));
+        if !self.replays_feed {
+            state.restore_receipts_of_lost_instance(&key, self.program);
+        }
         state.replace_lost_instances(consumer);
         hooks::announce(state, CoreEvent::InstancesChanged);
         Ok(CommandEffect::Changed)

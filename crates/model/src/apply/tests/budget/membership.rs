@@ -229,3 +229,31 @@ fn each_new_instance_of_a_deployment_replaces_one_that_was_killed() {
         }
     }
 }
+
+#[test]
+fn an_instance_that_resumes_the_feed_after_it_has_expired_keeps_its_receipts() {
+    for replays_feed in [false, true] {
+        let mut rollout = Rollout::serving(Machine::alternating(), 0, &[]);
+        rollout.connect("a");
+        rollout.connect("b");
+        rollout.machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::Hold));
+        rollout.machine.deliver("edge");
+        let revision = rollout.machine.state.revision();
+        let enforce = |machine: &mut Machine, instance: &str| {
+            let (receipt, ranges) = (Receipt::Enforced, vec![(1, revision)]);
+            let ack = ConsumerAck { basis: AckBasis::Unstated, consumer: name("edge"), receipt, ranges };
+            machine.ok_by("edge", AcknowledgeEvents { acks: vec![ack], instances: vec![instance.into()] });
+        };
+        enforce(&mut rollout.machine, "a");
+        for _ in 0..6 {
+            rollout.machine.wait(Span::minutes(1));
+            rollout.connect("b");
+        }
+        assert!(rollout.machine.state.running_instances(&name("edge")).eq(["b"]));
+        let reader = ReportInstance { consumer: name("edge"), instance: "a".into(), credentials: Vec::new() };
+        rollout.machine.ok(ConnectInstance { reader, connection: STREAM, program: 0, replays_feed });
+        enforce(&mut rollout.machine, "b");
+        // One that replays the feed is a new process, which has to acknowledge by itself.
+        assert_eq!(rollout.machine.consumer("edge").has_settled(revision), !replays_feed);
+    }
+}
