@@ -10,6 +10,9 @@ use tokio::time::Instant;
 use super::{snapshot, view::FeedView, watch::check_cursor};
 use crate::{consensus::shared_read::LinearizedState, error::CallError, service::call::ApiCall};
 
+/// A changed subscription adds no event to the feed, so a waiting poll has to check for it.
+const SUBSCRIPTION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
 #[derive(Debug, Default)]
 pub struct PollOptions {
     pub watch: v1::WatchRequest,
@@ -42,11 +45,14 @@ pub(super) async fn poll_events(
     let mut revisions = context.feed_batches.watch_revisions();
     let mut linearized = context.shared_read.read().await?;
     check_cursor(after, &linearized.state)?;
+    let subscribed = view.visible_events(&linearized.state)?.subscription();
+    let is_unchanged =
+        |state: &State| view.visible_events(state).is_ok_and(|it| it.subscription() == subscribed);
     loop {
         // Mark the revision as seen before reading the state, so that an event in between wakes the loop again.
         revisions.borrow_and_update();
         let (events, up_to) = events_after(&linearized.state, view, after, options.limit)?;
-        if !events.is_empty() || Instant::now() >= deadline {
+        if !events.is_empty() || !is_unchanged(&linearized.state) || Instant::now() >= deadline {
             call.caller.check_token_valid(&context.consensus.local(), call.now())?;
             if !events.is_empty()
                 && let Some(consumer) = view.delivery_consumer()
@@ -57,7 +63,13 @@ pub(super) async fn poll_events(
             let subscription = subscription_digest(&view.visible_events(&linearized.state)?.subscription());
             return Ok(PollResult { events, up_to, at: linearized.as_of, subscription, checkpoint });
         }
+        let subscription_changed = async {
+            while is_unchanged(&call.local_state()) {
+                tokio::time::sleep(SUBSCRIPTION_CHECK_INTERVAL).await;
+            }
+        };
         tokio::select! {
+            () = subscription_changed => linearized = context.shared_read.read().await?,
             changed = revisions.changed() => {
                 changed.map_err(|_| CallError::ShuttingDown)?;
                 let state = context.consensus.local();

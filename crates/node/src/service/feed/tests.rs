@@ -557,3 +557,14 @@ async fn unnamed_polls_that_wait_at_once_are_reported() {
         () = reported => {}
     }
 }
+
+#[tokio::test]
+async fn a_changed_subscription_ends_a_waiting_poll() {
+    let node = node();
+    let feed = node.feed();
+    let mut poll = std::pin::pin!(feed.poll(long_poll(&node)));
+    assert!(tokio::time::timeout(Duration::from_secs(1), &mut poll).await.is_err());
+    register(&node, "gate", Subscription { all: true, ..Default::default() });
+    let polled = tokio::time::timeout(TIMEOUT, poll).await.expect("the poll ends early");
+    assert!(polled.unwrap().events.is_empty());
+}
