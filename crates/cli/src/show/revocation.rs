@@ -73,7 +73,7 @@ impl TextView for RevocationStatus {
             text.push_str(&output.render_table(&self.receipts));
         }
         if self.receipts.iter().any(|receipt| receipt.enforced) {
-            text.push_str("replicas that send no instance name count as one, so the first answers for all\n");
+            text.push_str("if replicas send no instance name, the first to acknowledge does so for all\n");
         }
         for evidence in &self.evidence {
             let unproven_places = evidence.open_places();
