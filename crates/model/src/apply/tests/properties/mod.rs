@@ -22,12 +22,16 @@ use crate::{
     State,
     access::token::Role,
     command::{
-        AnnounceNode, CreateJoinToken, IssueToken, PutCredential, PutStore, RaiseLevel, ReportReachable,
-        StampedCommand,
+        AnnounceNode, CreateJoinToken, IssueToken, PutCredential, PutStore, PutTarget, RaiseLevel,
+        ReportReachable, StampedCommand, TriggerSchedule,
     },
     feed::event::{ReasonCode, RevocationSubject},
     level::Level,
     name::NodeId,
+    resource::{
+        key_ring::{KeyRingPolicy, KeyRole},
+        target::ProviderProfile,
+    },
     table::{LoadError, RowRecord},
     time::{Span, Time},
 };
@@ -173,6 +177,42 @@ proptest! {
             invariants::check_feed_agrees_on_holds(&before, &state);
         }
     }
+
+    #[test]
+    fn no_sequence_of_commands_breaks_an_invariant_of_a_key_ring(
+        moves in prop::collection::vec(moves::diligent(), 1..=MANY_MOVES),
+    ) {
+        let (mut state, mut now) = beginning_with_key_ring();
+        for next_move in &moves {
+            let (before, stamped) = (state.clone(), next_move.command(&state, &mut now));
+            let outcome = state.apply(&stamped);
+            invariants::check(&before, &state, &stamped, &outcome);
+        }
+        invariants::check_index(&state);
+        invariants::check_findings(&state);
+    }
+}
+
+/// [`BEGINNING`] at the newest level, with a key ring `d` that `edge` signs and verifies with.
+fn beginning_with_key_ring() -> (State, Time) {
+    let mut machine = Machine::new();
+    (machine.state, machine.now) = BEGINNING.clone();
+    machine.ok(RaiseLevel { to: Level::NEWEST });
+    let profile = Some(ProviderProfile { has_key_ring: true, ..Default::default() });
+    machine.ok(keyed(PutTarget { profile, ..target("keys") }.into(), 1));
+    let adopted = Some(adopt(&overlapping()));
+    let mut ring = PutCredential { target: name("keys"), adopt: adopted, ..credential("d", overlapping()) };
+    let policy = KeyRingPolicy { token_lifetime: Span::minutes(1), ..Default::default() };
+    ring.settings.key_ring = Some(Box::new(policy));
+    machine.ok(keyed(ring.into(), 1));
+    machine.ok(schedule("sd", "d"));
+    let mut edge = consumer("edge", true);
+    edge.subscription.all = false;
+    edge.subscription.credentials.insert(name("d"));
+    edge.settings.key_role = KeyRole::Both;
+    machine.ok(edge);
+    machine.ok(TriggerSchedule { name: name("sd") });
+    (machine.state.clone(), machine.now)
 }
 
 fn sequences() -> impl Strategy<Value = Vec<Move>> {
