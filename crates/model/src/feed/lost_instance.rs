@@ -2,8 +2,8 @@
 //! applies from feature level 6 on.
 //!
 //! - A lost instance is not part of the fleet. It halts no restart, and does not make its consumer late for an event.
-//! - An overlap whose old version it may hold runs its full length. It cannot hold a version that was created after it was
-//!   last seen, so it delays each credential only once.
+//! - An overlap or a key ring's phase whose old version it may hold lasts for `overlapMax`. It cannot hold a version that
+//!   was created after it was last seen, so it delays each credential only once.
 //! - It is forgotten when it returns and acknowledges, when it reports a shutdown, when a new instance of its program takes
 //!   its place, or when a person says so. Each new instance takes at most one place.
 
@@ -22,7 +22,7 @@ use crate::{
     hooks::{self, CoreEvent},
     name::{ConsumerName, CredentialName, TargetName},
     process::rotation::Rotation,
-    resource::consumer::Consumer,
+    resource::consumer::{Consumer, RevisionSet},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +32,8 @@ pub struct LostInstance {
     credentials: Vec<CredentialName>,
     /// The events of open rotations that it has enforced.
     enforced_revisions: BTreeSet<u64>,
+    /// Its receipts for events that were still open, which it does not repeat if it returns.
+    receipts: Option<RevisionSet>,
 }
 
 impl State {
@@ -39,7 +41,7 @@ impl State {
     #[must_use]
     pub fn lost_instances_of(&self, rotation: &Rotation) -> Vec<String> {
         let mut names = Vec::new();
-        for consumer in self.required_consumers_of(rotation) {
+        for (consumer, _) in self.required_receipts(rotation) {
             for (name, lost) in &consumer.lost_instances {
                 if self.may_hold_old_version(consumer, lost, rotation) {
                     names.push(format!("{}/{name}", consumer.name));
@@ -50,15 +52,14 @@ impl State {
     }
 
     fn may_hold_old_version(&self, consumer: &Consumer, lost: &LostInstance, rotation: &Rotation) -> bool {
-        let Some(revision) = rotation.published_revision else { return false };
+        let Some(revision) = self.awaited_revision(rotation, consumer) else { return false };
         // It may have stayed connected until its next report was due.
         let connected_until = lost.status.seen.plus(caps::INSTANCE_REPORT_INTERVAL);
         let has_existed = |number: &u32| {
             let version = self.versions().get(&(rotation.credential.clone(), *number));
             version.is_some_and(|it| it.created <= connected_until)
         };
-        rotation.ring.is_none()
-            && (lost.credentials.is_empty() || lost.credentials.contains(&rotation.credential))
+        (lost.credentials.is_empty() || lost.credentials.contains(&rotation.credential))
             && !lost.enforced_revisions.contains(&revision)
             && !consumer.waived.contains(&revision)
             && rotation.retiring.iter().any(has_existed)
@@ -85,7 +86,19 @@ impl State {
                 .into_iter()
                 .filter(has_enforced)
                 .collect(),
+            receipts: consumer.instance_enforced.get(&key.1).cloned(),
         })
+    }
+
+    /// Gives an instance that resumes the feed the receipts that it had when it was lost.
+    pub(super) fn restore_receipts_of_lost_instance(&mut self, key: &InstanceKey, program: u32) {
+        let Some(consumer) = self.consumers().get(&key.0) else { return };
+        let lost = consumer.lost_instances.get(&key.1).filter(|it| it.status.program == program);
+        let Some(receipts) = lost.and_then(|it| it.receipts.clone()) else { return };
+        let mut consumer = consumer.clone();
+        consumer.lost_instances.entry(key.1.clone()).and_modify(|it| it.receipts = None);
+        consumer.instance_enforced.entry(key.1.clone()).or_insert(receipts);
+        self.recount_instances(consumer);
     }
 
     /// Records a lost instance. Beyond the limit, the one that has been gone longest is dropped.
@@ -154,7 +167,7 @@ impl State {
         });
         lost.enforced_revisions = revisions;
         let is_awaited = self.announced.iter().filter_map(|id| self.rotations().get(id)).any(|rotation| {
-            self.required_consumers_of(rotation).any(|it| it.name == consumer.name)
+            self.required_receipts(rotation).any(|(it, _)| it.name == consumer.name)
                 && self.may_hold_old_version(consumer, &lost, rotation)
         });
         self.update_consumer_progress(&key.0, |consumer| {
