@@ -189,8 +189,8 @@ kinds! {
         "No spare admin token",
         "If the only admin token is lost, you need the root key to regain access.";
     BackupMissing = "backup-missing", Notice, "backups are missing",
-        "No recent backup",
-        "Losing the disks would lose everything.";
+        "No continuous backup",
+        "Losing the disks would lose current values, and a rollback of the disks may go unnoticed.";
     CertificateOutdated = "certificate-outdated", Warning, "certificates are from a former authority",
         "Client certificate must be reissued",
         "The client will be refused once an admin finishes the rotation of the root key.";
@@ -322,7 +322,7 @@ kinds! {
         "The application may be refused, or may be able to do more than before.";
     BackupFailing = "backup-failing", Critical, "continuous backups are failing",
         "Continuous backup is failing",
-        "Recent changes may be unrecoverable if the disks are lost.";
+        "Losing the disks may lose recent changes, and a rollback of the disks may go unnoticed.";
     HistoryLost = "history-lost", Critical, "parts of the history are lost",
         "History may be incomplete",
         "Reports and restores lack what happened in that period.";

@@ -58,7 +58,15 @@ impl<'a> FindingSearch<'a> {
             "{text}. Take one with `revolve cluster snapshot save FILE --reason REASON`, or set up the \
              continuous backup."
         );
-        if since <= self.now { self.cluster_finding(kind, since, text, "revolve help restore") } else { None }
+        if since <= self.now {
+            return self.cluster_finding(kind, since, text, "revolve help restore");
+        }
+        if self.state.backup_progress().is_some() {
+            return None;
+        }
+        let text = "This cluster has only backup files, which lack every newer value. If its nodes start from \
+                    older disks, they accept tokens that were revoked since. Set up the continuous backup.";
+        self.cluster_finding(Kind::BackupMissing, founded_at, text.to_owned(), "revolve help restore")
     }
 
     pub(super) fn backup_failing(self) -> Option<Finding> {

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     access::token::Role,
-    command::{PutIdentity, PutTarget, RaiseLevel, RecordBackupProgress},
+    command::{PutIdentity, PutTarget, RaiseLevel, RecordBackupCompleted, RecordBackupProgress},
     feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
     level::Level,
@@ -55,6 +55,16 @@ fn a_rotation_waits_for_the_archive_and_a_revocation_does_not() {
     }
     report(&mut machine, BackupStep::Stopped);
     assert_eq!(finding_objects(&machine, Kind::BackupFailing), [""; 0]);
+}
+
+#[test]
+fn a_backup_file_does_not_end_the_notice_that_the_continuous_backup_is_missing() {
+    let mut machine = at_level_5(alternating());
+    let (at, reason) = (machine.now, "nightly".into());
+    machine.ok(RecordBackupCompleted { at, applied: 1, revision: 0, ledger: 0, reason });
+    assert_eq!(finding_objects(&machine, Kind::BackupMissing), ["cluster"]);
+    report(&mut machine, BackupStep::Started);
+    assert_eq!(finding_objects(&machine, Kind::BackupMissing), [""; 0]);
 }
 
 #[test]
