@@ -18,10 +18,12 @@ use crate::{
     caps,
     evidence::AckBasis,
     feed::event::{Event, EventKind, EventSubject, ReasonCode},
+    finding::Kind,
     hooks::{self, CoreEvent},
     level::Level,
     mutations::{Mutation, is_mutated},
     name::{ConsumerName, CredentialName, RevocationId, RotationId, TargetName},
+    note::note,
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     resource::consumer::{Consumer, RevisionSet},
@@ -35,7 +37,8 @@ const MAX_AUDITED_RANGES: usize = 8;
 /// Records deliveries to many consumers in one command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordDelivery {
-    /// Each consumer with the highest revision about to be delivered to it.
+    /// Each consumer with the highest revision about to be delivered to it. From level 6 on, it can also be a revision that
+    /// the consumer claims to have and that this state lacks, which is a sign of outdated disks.
     pub upto: BTreeMap<ConsumerName, u64>,
 }
 
@@ -93,18 +96,32 @@ impl Apply for RecordDelivery {
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         for (name, upto) in &self.upto {
             state.require_consumer(name)?;
-            if *upto > state.revision() {
+            if *upto > state.revision() && state.level() < Level::SIXTH {
                 return refuse(Code::UnknownRevision, format!("revision {upto} does not exist yet"));
             }
         }
         let mut has_changed = false;
         for (name, upto) in &self.upto {
-            if state.consumers().get(name).is_some_and(|consumer| consumer.delivered < *upto) {
+            if *upto > state.revision() {
+                // Only a finding follows, because the consumer may be wrong and must not stop the cluster.
+                let text = note!(ConsumerAhead, name, upto, state.revision());
+                state.record_finding(Kind::HistoryLost, format!("consumer/{name}"), text, Vec::new());
+                has_changed = true;
+            } else if state.consumers().get(name).is_some_and(|consumer| consumer.delivered < *upto) {
                 state.update_consumer_progress(name, |consumer| consumer.delivered = *upto);
                 has_changed = true;
             }
         }
         Ok(if has_changed { CommandEffect::Changed } else { CommandEffect::Unchanged })
+    }
+}
+
+impl State {
+    /// Whether a [`RecordDelivery`] of an unknown revision to this consumer would open a finding.
+    #[must_use]
+    pub fn is_unknown_revision_news(&self, name: &ConsumerName) -> bool {
+        self.level() >= Level::SIXTH
+            && self.recorded_finding(Kind::HistoryLost, &format!("consumer/{name}")).is_none()
     }
 }
 

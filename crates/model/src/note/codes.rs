@@ -204,6 +204,9 @@ note_codes! {
     AuditRecordsSkipped "audit stream `{stream}` has skipped {records}, which the leader does not hold",
     AuditRecordRange "the audit records {first} to {last}",
     BackupRestarted "the continuous backup began again with a full backup, and earlier moments may be lost: {reason}",
+    ConsumerAhead "Consumer `{name}` asked for the events after {position}, but the cluster's last event was {latest}. \
+        If the nodes were started from older disks, tokens and values that were revoked since are valid again, so \
+        repeat those revocations. Otherwise, the consumer's position is wrong or from another cluster.",
     LostValueMayWork "a value of `{name}` that a restore has lost may still work for `{user}`. Rotate again once \
         applications have switched",
     VersionLost "`{name}@{number}` was lost in a restore. {advice}",

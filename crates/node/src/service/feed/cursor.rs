@@ -29,6 +29,10 @@ impl FeedCursor {
         Self { view, revision, previous: 0, subscription: None }
     }
 
+    pub(super) const fn view(&self) -> &FeedView {
+        &self.view
+    }
+
     pub(super) const fn revision(&self) -> u64 {
         self.revision
     }

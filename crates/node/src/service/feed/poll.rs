@@ -41,7 +41,7 @@ pub(super) async fn poll_events(
     let (after, deadline) = (options.watch.after_revision, Instant::now() + options.wait);
     let mut revisions = context.feed_batches.watch_revisions();
     let mut linearized = context.shared_read.read().await?;
-    check_cursor(after, &linearized.state)?;
+    check_cursor(call, view, after, &linearized.state).await?;
     loop {
         // Mark the revision as seen before reading the state, so that an event in between wakes the loop again.
         revisions.borrow_and_update();

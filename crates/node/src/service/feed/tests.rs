@@ -364,11 +364,19 @@ async fn a_new_reader_waits_until_a_restore_that_may_have_lost_revocations_is_co
 }
 
 #[tokio::test]
-async fn a_cursor_from_another_cluster_is_refused() {
+async fn a_cursor_beyond_the_last_event_is_refused_and_reported_once() {
     let node = node();
-    let mut stream = watch(&node, "gate", watch_after(7)).await;
-    let refusal = next(&mut stream).await.unwrap_err();
-    assert_eq!(reason(&refusal), "unknown_revision");
+    let raise = model::command::RaiseLevel { to: model::level::Level::NEWEST };
+    node.cluster.apply("test", Command::from(raise)).unwrap();
+    for _ in 0..2 {
+        let mut stream = watch(&node, "gate", watch_after(7)).await;
+        let refusal = next(&mut stream).await.unwrap_err();
+        assert_eq!(reason(&refusal), "unknown_revision");
+    }
+    let state = node.context.consensus.local();
+    let lost = state.findings().values().filter(|it| it.kind == model::finding::Kind::HistoryLost);
+    assert_eq!(Vec::from_iter(lost.map(|it| (it.object.as_str(), it.count))), [("consumer/gate", 1)]);
+    assert!(state.consumers().values().all(|consumer| consumer.delivered < 7));
 }
 
 #[tokio::test]

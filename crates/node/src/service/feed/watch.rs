@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use api::v1;
-use model::{State, refusal::Code};
+use model::{State, command::RecordDelivery, refusal::Code};
 use tokio::time::Instant;
 use v1::watch_response::Message;
 
@@ -60,9 +60,9 @@ impl FeedWatcher<'_> {
         let context = &self.call.context;
         let mut revisions = context.feed_batches.watch_revisions();
         // The cursor may come from a node that is ahead of this one, so check it against the current state. A cursor
-        // beyond that state belongs to another cluster.
+        // beyond that state belongs to another cluster, or shows that the disks were rolled back.
         let mut linearized = context.shared_read.read().await.map_err(CallError::from)?;
-        check_cursor(self.cursor.revision(), &linearized.state)?;
+        check_cursor(self.call, self.cursor.view(), self.cursor.revision(), &linearized.state).await?;
         // A reader with a position is served, because an agent reports the revocations of keys that the restore has lost.
         if self.cursor.revision() == 0 {
             check_revocations_complete(&linearized.state)?;
@@ -150,11 +150,24 @@ impl FeedWatcher<'_> {
     }
 }
 
-/// Refuses a cursor that is ahead of the current state.
-pub(super) fn check_cursor(after: u64, current: &State) -> Result<(), CallError> {
+/// Refuses a cursor that is ahead of the current state, and reports it if it is a consumer's own.
+pub(super) async fn check_cursor(
+    call: &ApiCall,
+    view: &FeedView,
+    after: u64,
+    current: &State,
+) -> Result<(), CallError> {
     let last = current.revision();
     if after <= last {
         return Ok(());
+    }
+    if let Some(consumer) = view.delivery_consumer()
+        && current.is_unknown_revision_news(consumer)
+    {
+        let command = RecordDelivery { upto: [(consumer.clone(), after)].into() };
+        if let Err(error) = call.context.consensus.propose("system".into(), command.into()).await {
+            tracing::warn!(%error, %consumer, after, "failed to record that a consumer is ahead of the cluster");
+        }
     }
     let message = format!("there is no revision {after} yet; the latest is {last}");
     Err(CallError::refused(Code::UnknownRevision, message))
