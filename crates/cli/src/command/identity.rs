@@ -204,7 +204,14 @@ async fn run_review(app: &App, args: ReviewIdentityArgs) -> Result<(), CommandEr
     app.output.print_note(&format!("identity `{name}` is reviewed; update `reviewBy` in its YAML file too"));
     // The review is recorded, so a failure to read the identity must not fail the command.
     let request = GetResourceRequest { kind: ResourceKind::Identity.into(), name };
-    let stored = client.resource(request).await.ok().and_then(|response| response.resource?.kind);
+    let stored = match client.resource(request).await {
+        Ok(response) => response.resource.and_then(|resource| resource.kind),
+        Err(error) => {
+            app.output
+                .print_note(&format!("warning: failed to check that `{owner}` owns the identity: {error}"));
+            None
+        }
+    };
     if let Some(Wire::Identity(identity)) = stored
         && !is_same_name(&identity.owner, &owner)
     {

@@ -336,11 +336,13 @@ async fn wait_for_condition(
 /// Summarizes the logins that may still work, with the cause: an unconfirmed restore, or the last error of a rotation.
 async fn explain_missing_proof(client: &Client, status: &RevocationStatus) -> String {
     let summary = summarize_unproven(status);
-    if restore::is_restore_unconfirmed(client).await {
-        return format!("{summary}; {}", restore::UNCONFIRMED_RESTORE);
+    // The cause is only a detail, so a failure to read it must not end the wait.
+    match restore::is_restore_unconfirmed(client).await {
+        Ok(false) => {}
+        Ok(true) => return format!("{summary}; {}", restore::UNCONFIRMED_RESTORE),
+        Err(error) => return format!("{summary}; the cause could not be read: {error}"),
     }
     let open = api::v1::ListRotationsRequest { open_only: true, ..Default::default() };
-    // The cause is only a detail, so a failure to read it must not end the wait.
     let response = match client.rotations(open).await {
         Ok(response) => response,
         Err(error) => return format!("{summary}; the cause could not be read: {error}"),

@@ -2,7 +2,7 @@
 
 use api::v1::ListFindingsRequest;
 use model::finding::Kind;
-use revolve_client::Client;
+use revolve_client::{Client, Error};
 
 use crate::app::App;
 
@@ -10,14 +10,18 @@ pub const UNCONFIRMED_RESTORE: &str = "the cluster changes nothing at targets wh
      see `revolve finding list --kind restore-unconfirmed`";
 
 pub async fn note_unconfirmed_restore(app: &App, client: &Client) {
-    if is_restore_unconfirmed(client).await {
-        app.output.print_note(&format!("warning: {UNCONFIRMED_RESTORE}"));
+    // An explanation must not stop a revocation.
+    match is_restore_unconfirmed(client).await {
+        Ok(false) => {}
+        Ok(true) => app.output.print_note(&format!("warning: {UNCONFIRMED_RESTORE}")),
+        Err(error) => app.output.print_note(&format!(
+            "warning: failed to check for an unconfirmed restore, which would delay the revocation: {error}"
+        )),
     }
 }
 
-/// Returns false if the request fails, because an explanation must not stop a revocation.
-pub async fn is_restore_unconfirmed(client: &Client) -> bool {
+pub async fn is_restore_unconfirmed(client: &Client) -> Result<bool, Error> {
     let request =
         ListFindingsRequest { kind: Kind::RestoreUnconfirmed.as_str().to_owned(), ..Default::default() };
-    client.findings(request).await.is_ok_and(|response| !response.findings.is_empty())
+    client.findings(request).await.map(|response| !response.findings.is_empty())
 }
