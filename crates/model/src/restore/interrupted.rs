@@ -63,6 +63,18 @@ impl State {
                 && self.replacement_doubt(&rotation.credential) == Some(ReplacementDoubt::Lost))
     }
 
+    /// Whether an abort could bring back a value that the original cluster has ended. A rollback installs a refused old value
+    /// again if it belongs to the same user as the new one.
+    pub(crate) fn may_reinstall_ended_value(&self, rotation: &Rotation) -> bool {
+        let name = &rotation.credential;
+        let user_of = |number: Option<u32>| Some(&self.versions().get(&(name.clone(), number?))?.principal);
+        self.may_lack_replacements()
+            && rotation.started.0 <= self.timeline_id()
+            && rotation.ring.is_none()
+            && self.credentials().get(name).is_some_and(|it| it.strategy.has_overlap())
+            && user_of(rotation.from) == user_of(rotation.to)
+    }
+
     /// The user that applications log in as when the rotation prepares its candidate.
     #[must_use]
     pub fn former_user(&self, rotation: &Rotation) -> Option<&str> {

@@ -261,6 +261,20 @@ fn the_rotation_after_a_lost_value_may_keep_its_user_and_cannot_go_back() {
 }
 
 #[test]
+fn no_abort_installs_a_value_again_that_may_have_ended_after_the_backup() {
+    // A rollback never enables a second user again, so its abort is safe.
+    for (strategy, is_refused) in [(overlapping(), true), (alternating(), false)] {
+        let mut machine = at_level_6(strategy);
+        let id = machine.trigger();
+        machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
+        restore_from_archive(&mut machine, false);
+        machine.ok(ConfirmRestore { reason: "checked".into() });
+        let outcome = machine.send("alice", crate::command::AbortRotation { id, reason: "errors".into() });
+        assert_eq!(outcome.err().map(|refusal| refusal.code), is_refused.then_some(Code::PastAbort));
+    }
+}
+
+#[test]
 fn a_retry_installs_a_password_that_was_overwritten_twice() {
     let mut machine = at_level_6(single());
     let id = machine.trigger();

@@ -34,6 +34,12 @@ impl State {
         if self.level() >= Level::SIXTH && resumes_abort {
             return Some(format!("`{name}@{old}` was aborted before the restore"));
         }
+        if self.level() >= Level::SIXTH && self.may_reinstall_ended_value(rotation) {
+            return Some(format!(
+                "`{name}@{old}` may have been ended after the backup that was restored, so finish this rotation \
+                 and rotate again"
+            ));
+        }
         if self.has_expired(name, old) {
             return Some(format!("`{name}@{old}` has expired"));
         }
