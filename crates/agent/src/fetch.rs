@@ -10,8 +10,8 @@ use crate::AgentError;
 
 pub enum FetchResult {
     Value(CredentialValue),
-    /// No valid version exists.
-    NoValidVersion,
+    /// No valid version exists, for this reason.
+    NoValidVersion(String),
     Failed(Error),
 }
 
@@ -46,7 +46,9 @@ pub async fn fetch_value(
     };
     match timeout(limit, request).await {
         Ok(Ok(response)) => FetchResult::Value(CredentialValue::new(credential, response)),
-        Ok(Err(Error::Refused(refusal))) if refusal.code == "no_secret" => FetchResult::NoValidVersion,
+        Ok(Err(Error::Refused(refusal))) if refusal.code == "no_secret" => {
+            FetchResult::NoValidVersion(refusal.message)
+        }
         Ok(Err(error)) => FetchResult::Failed(error),
         Err(_) => FetchResult::Failed(Error::Unknown { message: format!("no response within {limit:?}") }),
     }

@@ -112,7 +112,7 @@ impl<H: ValueSink> FeedFollower<H> {
         let staged = fetched.iter().filter(|(name, _)| self.sink.is_missing(name) || allowed.contains(name));
         let staged = Vec::from_iter(staged.filter_map(|(_, result)| match result {
             FetchResult::Value(value) => Some(value),
-            FetchResult::NoValidVersion | FetchResult::Failed(_) => None,
+            FetchResult::NoValidVersion(_) | FetchResult::Failed(_) => None,
         }));
         self.sink.stage(&staged).await?;
         if !staged.is_empty() && outdated.is_empty() {
@@ -209,8 +209,12 @@ impl<H: ValueSink> FeedFollower<H> {
                     }
                 }
             }
-            FetchResult::NoValidVersion => {
-                tracing::warn!(credential = name, "the cluster has no newer valid value; waiting for one");
+            FetchResult::NoValidVersion(reason) => {
+                tracing::warn!(
+                    credential = name,
+                    reason,
+                    "the cluster has no newer valid value; waiting for one"
+                );
                 if installed.is_some() && !is_revoked {
                     return Ok(InstallOutcome::RetryLater);
                 }
@@ -266,7 +270,7 @@ impl<H: ValueSink> FeedFollower<H> {
         }
         match fetched {
             FetchResult::Failed(error) if !error.is_transient() && !self.sink.is_serving() => Err(error),
-            fetched @ (FetchResult::Value(_) | FetchResult::NoValidVersion | FetchResult::Failed(_)) => {
+            fetched @ (FetchResult::Value(_) | FetchResult::NoValidVersion(_) | FetchResult::Failed(_)) => {
                 Ok(fetched)
             }
         }

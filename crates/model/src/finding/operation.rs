@@ -132,20 +132,14 @@ impl<'a> FindingSearch<'a> {
     }
 
     pub(super) fn secrets_lost(self) -> impl Iterator<Item = Finding> + 'a {
-        let lost = self.state.lost().keys().map(move |name| {
+        let lost = self.state.lost().keys().filter_map(move |name| {
             let credential = self.state.credentials().get(name);
             let advice = if credential.is_some_and(|it| it.key_ring_policy().encrypts_data) {
                 " Before that, save any copy that applications have, and close the findings about its lost versions."
             } else {
                 ""
             };
-            (
-                name,
-                format!(
-                    "The secret of `{name}` is not in the backup that was restored. Rotate the credential \
-                     to get a new one.{advice}"
-                ),
-            )
+            Some((name, self.state.explain_lost_secret(name)? + advice))
         });
         // The first test follows the confirmation within moments.
         let untested = self.state.awaited_login_checks().filter(|check| check.at > Time(0)).map(|check| {

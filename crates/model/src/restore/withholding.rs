@@ -5,6 +5,7 @@ use crate::{
     State,
     ledger::{LoginCheck, RestoreRecord},
     level::Level,
+    name::CredentialName,
     process::rotation::{Rotation, RotationStage, TargetChange},
     resource::{credential::Credential, target::Target},
 };
@@ -60,6 +61,21 @@ impl State {
         }
         let rotation = interrupted.filter(|rotation| self.may_have_published(credential, rotation))?;
         Some(format!("{}, until {} has published it again", newer_value_reason(credential), rotation.id))
+    }
+
+    /// Why the credential has no value and how it gets one, if a restore has lost its current version.
+    #[must_use]
+    pub fn explain_lost_secret(&self, name: &CredentialName) -> Option<String> {
+        self.lost().get(name)?;
+        let advice = match self.open_rotation_of(name) {
+            None => "Rotate the credential to get a new one.".to_owned(),
+            Some(Rotation { id, stage: RotationStage::Quarantined, .. }) => format!(
+                "Its rotation has stopped, so no application can start. Read why with `revolve rotation get {id}`, \
+                 and then run `revolve rotation retry {id}`."
+            ),
+            Some(Rotation { id, .. }) => format!("See `revolve rotation get {id}` for its replacement."),
+        };
+        Some(format!("The secret of `{name}` is not in the backup that was restored. {advice}"))
     }
 
     /// The checks of the current versions that a confirmed restore withholds until a test is conclusive.

@@ -10,8 +10,9 @@ use crate::{
     RestoreParams, State,
     command::{
         AbortRotation, CloseFinding, ConfirmRestore, PauseSchedule, RaiseLevel, RecordDeparture,
-        RecordSecretRead, ResumeSchedule, RetryRotation,
+        RecordSecretRead, ReportLeak, ResumeSchedule, RetryRotation,
     },
+    features::leaks::fingerprint::LeakSubject,
     feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
     ledger::{LedgerChainError, LedgerEntry},
@@ -152,6 +153,8 @@ fn a_version_whose_successor_is_lost_works_until_a_person_ends_it() {
             let findings = findings_of(&machine, Kind::SecretLost);
             assert!(findings.iter().any(|it| it.object == "version/orders-db@2"), "{findings:?}");
             assert!(findings.iter().all(|it| !format!("{it:?}").contains("revolve rotate")), "{findings:?}");
+            let retry = format!("`revolve rotation retry {id}`");
+            assert!(findings.iter().any(|it| it.text.contains(&retry)), "{findings:?}");
             if is_revoked {
                 machine
                     .ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::KeyCompromise));
@@ -263,6 +266,26 @@ fn a_person_who_has_left_still_knows_a_lost_value() {
             let findings = findings_of(&machine, Kind::SecretExposed);
             assert!(findings.iter().any(|it| it.text.contains("knows version 2")), "{findings:?}");
         }
+    }
+}
+
+fn leak_of_version_2() -> ReportLeak {
+    super::incident::report(LeakSubject::Version(name("orders-db"), 2), None)
+}
+
+#[test]
+fn the_incident_of_a_lost_value_says_how_to_end_it() {
+    for (strategy, step) in
+        [(alternating(), "`revolve revoke orders-db`"), (overlapping(), "`key-2` at `db`")]
+    {
+        let mut machine = start(strategy);
+        let backup = back_up(&mut machine);
+        let id = verify_candidate(&mut machine);
+        machine.perform(id, &[Step::Publish]);
+        restore(&mut machine, backup);
+        machine.ok(leak_of_version_2());
+        let progress = machine.state.leak_progress(machine.state.incidents().values().next().unwrap());
+        assert!(progress.detail.contains(step) && progress.secret.next_step.contains(step), "{progress:?}");
     }
 }
 

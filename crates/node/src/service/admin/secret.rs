@@ -185,7 +185,8 @@ fn readable_version<'a>(
         return Err(CallError::Withheld(reason));
     }
     let Some(number) = credential.current else {
-        return refuse(format!("credential `{name}` has no active version"));
+        let cause = state.explain_lost_secret(name).map(|cause| format!(". {cause}")).unwrap_or_default();
+        return refuse(format!("credential `{name}` has no active version{cause}"));
     };
     if state.is_held(name, number) {
         return refuse(format!("version {number} of `{name}` is on hold"));

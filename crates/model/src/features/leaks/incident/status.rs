@@ -17,7 +17,7 @@ use crate::{
         rotation::RotationStage,
     },
     resource::{
-        credential::{Credential, LeakAction, Version, VersionState},
+        credential::{Credential, LeakAction, Strategy, Version, VersionState},
         identity::Identity,
         target::Target,
     },
@@ -136,7 +136,7 @@ impl State {
                 Vec::new()
             },
             on_leak: self.leak_action(found, None),
-            next_step: found.admin_secret().map(|secret| secret.next_step().describe()).unwrap_or_default(),
+            next_step: self.manual_leak_step(found).unwrap_or_default(),
         };
         match self.doubt_about_refusal(found) {
             Some(RefusalDoubt { reason, next_step }) => {
@@ -144,6 +144,25 @@ impl State {
             }
             None => secret,
         }
+    }
+
+    /// What a person must do about an admin secret, or about a value that a restore has lost.
+    fn manual_leak_step(&self, found: &FingerprintMatch) -> Option<String> {
+        if let Some(secret) = found.admin_secret() {
+            return Some(secret.next_step().describe());
+        }
+        let version = self.leaked_version(found).filter(|it| self.open_loss_of(it).is_some())?;
+        let credential = self.leaked_credential(found).filter(|it| !self.has_key_ring(it))?;
+        let (name, target, user) = (&credential.name, &credential.target, sanitize_line(&version.principal));
+        Some(match credential.strategy {
+            Strategy::Overlapping { .. } => {
+                format!("a restore has lost it, so remove that key or password of `{user}` at `{target}`")
+            }
+            Strategy::SingleUser { .. } | Strategy::AlternatingUsers { .. } => format!(
+                "a restore has lost it, so run `revolve revoke {name}`, which ends the password of `{user}` \
+                 and every other version"
+            ),
+        })
     }
 
     /// Why a proof of refusal may be out of date. Revolve has erased the value and a report has only its digest, so the test
@@ -220,7 +239,7 @@ impl State {
         let (state, detail) = match self.recorded_leak_finding(leak.id) {
             Some(id) => {
                 let step =
-                    leak.found.admin_secret().map_or("disable it at the target", |_| &secret.next_step);
+                    self.manual_leak_step(&leak.found).unwrap_or_else(|| "disable it at the target".into());
                 let close = format!("then run `revolve finding close {id} --reason REASON`");
                 let detail = match self.describe_exceptions(&leak.found) {
                     Some(exceptions) => format!("{exceptions}: end its access there, {close}"),
