@@ -217,6 +217,9 @@ note_codes! {
     IncidentLost "`{subject}` has leaked, and a restore has lost the incident: check that it has ended",
     DeclarationLost "a restore has lost a change of `{resource}`, which may have withdrawn access: apply its current \
         declaration",
+    SupplierLost "A restore has lost a change of `{resource}` by `{people}` that may have withdrawn access. Apply its \
+        current declaration again. If that change set a new secret, replace it, because a departure no longer \
+        reports who supplied it.",
     ReplacementLost "a replacement of `{name}` may have been lost in a restore. {advice}",
     RotateAndRemoveKeys "Rotate the credential, and remove any key at `{target}` that Revolve does not know",
     RotateWhenReady "Applications keep what they have until you rotate the credential",

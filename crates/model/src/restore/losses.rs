@@ -1,5 +1,7 @@
 //! What a restore has lost, and how the restored cluster keeps that from doing harm.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::ReplaySummary;
 use crate::{
     State,
@@ -29,7 +31,11 @@ pub(super) const SKIPPED_VERSIONS: u32 = 100;
 
 impl State {
     /// Records a finding for each loss that needs a person, and fills in [`ReplaySummary::reopened`].
-    pub(super) fn record_losses(&mut self, summary: &mut ReplaySummary) {
+    pub(super) fn record_losses(
+        &mut self,
+        summary: &mut ReplaySummary,
+        declared_by: &BTreeMap<String, BTreeSet<String>>,
+    ) {
         for (name, number) in summary.lost.iter().chain(&summary.unproven) {
             let credential = self.credentials().get(name);
             let principal =
@@ -58,7 +64,17 @@ impl State {
             .cloned()
             .collect::<Vec<_>>()
         {
-            let text = note!(DeclarationLost, resource);
+            let may_have_secret = resource.starts_with("target/") || resource.starts_with("store/");
+            let text = match declared_by.get(&resource) {
+                Some(people) if may_have_secret => {
+                    note!(
+                        SupplierLost,
+                        resource,
+                        Vec::from_iter(people.iter().map(String::as_str)).join("`, `")
+                    )
+                }
+                Some(_) | None => note!(DeclarationLost, resource),
+            };
             self.record_finding(Kind::PrivilegeGrown, resource.clone(), text, Vec::new());
             summary.reopened.push(resource);
         }

@@ -248,6 +248,9 @@ impl State {
             summary.entries += 1;
             summary.last_entry_at = Some(statement.at);
             tail.push_statement(&statement);
+            if let LedgerFact::Declared(resource) = &statement.fact {
+                affected.declared_by.entry(resource.clone()).or_default().insert(statement.actor.clone());
+            }
             self.replay_fact(statement.fact, &mut affected, &mut summary);
         }
         self.counters.now = now;
@@ -269,7 +272,7 @@ impl State {
         for id in affected.grants {
             self.reconcile_restored_grant(id, &mut summary);
         }
-        self.record_losses(&mut summary);
+        self.record_losses(&mut summary, &affected.declared_by);
         self.flush_and_rebuild_derived();
         for credential in &affected.credentials {
             self.plan_early_run(credential);
@@ -501,4 +504,6 @@ impl LastCommandEvents {
 pub(crate) struct AffectedRows {
     pub(crate) credentials: BTreeSet<CredentialName>,
     pub(crate) grants: BTreeSet<crate::name::GrantId>,
+    /// Who changed each resource.
+    declared_by: BTreeMap<String, BTreeSet<String>>,
 }

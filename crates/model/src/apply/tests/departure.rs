@@ -192,6 +192,17 @@ fn an_undo_keeps_the_supplier_with_the_secret() {
 }
 
 #[test]
+fn a_restore_names_who_may_have_supplied_a_newer_admin_secret() {
+    let mut machine = supplied_by_eve();
+    let backup = super::workers::backup(&mut machine);
+    machine.ok_with_token("bob", db(Some(4)));
+    machine.ok_with_token("bob", vault(Some(4)));
+    machine.state = super::workers::restored(backup, &mut machine);
+    let findings = findings_of(&machine, Kind::PrivilegeGrown);
+    assert_eq!(findings.iter().filter(|it| it.text.contains("by `bob`")).count(), 2, "{findings:?}");
+}
+
+#[test]
 fn a_departure_names_the_admin_secrets_whose_supplier_is_unknown() {
     // The target is from before the upgrade, and the store is declared with the cluster's first token.
     let mut machine = machine();
