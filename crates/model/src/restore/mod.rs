@@ -239,6 +239,7 @@ impl State {
         // The time of a restore identifies its timeline, so it must advance even if the clock is behind the state.
         let mut now = self.counters.now.max(options.at).max(Time(self.timeline_id().saturating_add(1)));
         let mut tail = LastCommandEvents::default();
+        let saved_versions = self.versions().clone();
         for entry in entries {
             let entry = entry?;
             entry.verify_after(head)?;
@@ -267,6 +268,8 @@ impl State {
         self.skip_numbers(options.skipped_revisions, summary.entries.saturating_add(summary.from_consumers));
         self.flush_and_rebuild_derived();
         for credential in &affected.credentials {
+            self.recall_lost_current_version(credential);
+            self.recover_current_secret(credential, &saved_versions, &summary);
             self.reconcile_restored_credential(credential, &mut summary);
         }
         for id in affected.grants {

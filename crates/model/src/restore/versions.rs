@@ -14,6 +14,7 @@ use crate::{
         rotation::{Rotation, RotationCause, RotationOrder, RotationStage},
     },
     resource::credential::{Version, VersionState},
+    table::Table,
 };
 
 impl State {
@@ -24,7 +25,6 @@ impl State {
         credential: &CredentialName,
         summary: &mut ReplaySummary,
     ) {
-        self.recall_lost_current_version(credential);
         let in_overlap = self.version_in_overlap(credential, summary);
         self.abort_open_rotations(credential);
         let now = self.now();
@@ -121,7 +121,7 @@ impl State {
     }
 
     /// Makes a version current again that only an earlier restore has taken out of use.
-    fn recall_lost_current_version(&mut self, name: &CredentialName) {
+    pub(super) fn recall_lost_current_version(&mut self, name: &CredentialName) {
         let is_recalled = |it: &&Version| it.state == VersionState::Active && it.lost_as().is_some();
         let has_none = self.credentials().get(name).is_some_and(|it| it.current.is_none());
         let newest = self.versions_of(name).rfind(|it| it.state != VersionState::Prepared);
@@ -129,6 +129,25 @@ impl State {
             && has_none
         {
             self.set_current_version(name, Some(number));
+        }
+    }
+
+    /// Takes the current version's secret from the backup if an earlier restore has written it off. Any other lost version
+    /// stays without its secret, because retiring it could disable a user that has a newer password by now.
+    pub(super) fn recover_current_secret(
+        &mut self,
+        name: &CredentialName,
+        saved: &Table<Version>,
+        summary: &ReplaySummary,
+    ) {
+        let Some(number) = self.credentials().get(name).and_then(|it| it.current) else { return };
+        let key = (name.clone(), number);
+        let (Some(version), Some(saved)) = (self.versions().get(&key), saved.get(&key)) else { return };
+        let is_written_off =
+            version.state == VersionState::Active && version.sealed.is_none() && version.lost_as().is_some();
+        let is_leaked = summary.leaks.contains(&LeakSubject::Version(name.clone(), number).to_string());
+        if is_written_off && version.created == saved.created && !is_leaked {
+            self.update_version(&key, |it| it.sealed.clone_from(&saved.sealed));
         }
     }
 

@@ -199,6 +199,28 @@ fn a_lost_version_does_not_return_after_its_credential_was_revoked() {
     }
 }
 
+#[test]
+fn a_newer_backup_recovers_a_lost_value_unless_it_has_been_revoked_or_leaked() {
+    for event in ["nothing", "revocation", "leak"] {
+        let mut machine = start(alternating());
+        let older = back_up(&mut machine);
+        let id = verify_candidate(&mut machine);
+        machine.perform(id, &[Step::Publish]);
+        let ledger = machine.state.drain_ledger();
+        let newer = machine.state.clone();
+        replay(&mut machine, older, &ledger);
+        if event == "revocation" {
+            machine.ok(revoke(RevocationSubject::Credential(name("orders-db")), ReasonCode::KeyCompromise));
+        } else if event == "leak" {
+            machine.ok(leak_of_version_2());
+        }
+        restore(&mut machine, newer);
+        let is_recovered = event == "nothing";
+        assert_eq!(machine.credential().current, is_recovered.then_some(2), "{event}");
+        assert_eq!(machine.version(2).sealed.is_some(), is_recovered, "{event}");
+    }
+}
+
 /// Takes a rotation through its overlap.
 fn finish(machine: &mut Machine, id: RotationId) {
     machine.run(id);
