@@ -31,7 +31,8 @@ const WITHDRAWN: &str = "it was removed without a working value, and would give 
 const PARTLY: &str = "it was put back without the access that has been changed since";
 const EARLIER_SECRET: &str = "it was put back with its earlier secret, which may have changed since";
 const MOVED_BACK: &str = "it has its earlier address and admin secret again: check the secret, and run `revolve target \
-    forget-old-servers` if the other address was a mistake";
+    forget-old-servers` if the other address was a mistake. If it was not, apply it again, because revocations \
+    cannot end logins there with the earlier secret";
 const LABELS_KEPT: &str = "it was put back without its labels, which may decide who has access";
 
 /// Each kind comes after those that it refers to.
