@@ -239,6 +239,7 @@ impl State {
         // The time of a restore identifies its timeline, so it must advance even if the clock is behind the state.
         let mut now = self.counters.now.max(options.at).max(Time(self.timeline_id().saturating_add(1)));
         let mut tail = LastCommandEvents::default();
+        let saved_versions = self.versions().clone();
         for entry in entries {
             let entry = entry?;
             entry.verify_after(head)?;
@@ -248,6 +249,9 @@ impl State {
             summary.entries += 1;
             summary.last_entry_at = Some(statement.at);
             tail.push_statement(&statement);
+            if let LedgerFact::Declared(resource) = &statement.fact {
+                affected.declared_by.entry(resource.clone()).or_default().insert(statement.actor.clone());
+            }
             self.replay_fact(statement.fact, &mut affected, &mut summary);
         }
         self.counters.now = now;
@@ -264,12 +268,14 @@ impl State {
         self.skip_numbers(options.skipped_revisions, summary.entries.saturating_add(summary.from_consumers));
         self.flush_and_rebuild_derived();
         for credential in &affected.credentials {
+            self.recall_lost_current_version(credential);
+            self.recover_current_secret(credential, &saved_versions, &summary);
             self.reconcile_restored_credential(credential, &mut summary);
         }
         for id in affected.grants {
             self.reconcile_restored_grant(id, &mut summary);
         }
-        self.record_losses(&mut summary);
+        self.record_losses(&mut summary, &affected.declared_by);
         self.flush_and_rebuild_derived();
         for credential in &affected.credentials {
             self.plan_early_run(credential);
@@ -501,4 +507,6 @@ impl LastCommandEvents {
 pub(crate) struct AffectedRows {
     pub(crate) credentials: BTreeSet<CredentialName>,
     pub(crate) grants: BTreeSet<crate::name::GrantId>,
+    /// Who changed each resource.
+    declared_by: BTreeMap<String, BTreeSet<String>>,
 }

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     access::token::Role,
-    command::{PutIdentity, PutTarget, RaiseLevel, RecordBackupProgress},
+    command::{PutIdentity, PutTarget, RaiseLevel, RecordBackupCompleted, RecordBackupProgress},
     feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
     level::Level,
@@ -55,6 +55,16 @@ fn a_rotation_waits_for_the_archive_and_a_revocation_does_not() {
     }
     report(&mut machine, BackupStep::Stopped);
     assert_eq!(finding_objects(&machine, Kind::BackupFailing), [""; 0]);
+}
+
+#[test]
+fn a_backup_file_does_not_end_the_notice_that_the_continuous_backup_is_missing() {
+    let mut machine = at_level_5(alternating());
+    let (at, reason) = (machine.now, "nightly".into());
+    machine.ok(RecordBackupCompleted { at, applied: 1, revision: 0, ledger: 0, reason });
+    assert_eq!(finding_objects(&machine, Kind::BackupMissing), ["cluster"]);
+    report(&mut machine, BackupStep::Started);
+    assert_eq!(finding_objects(&machine, Kind::BackupMissing), [""; 0]);
 }
 
 #[test]
@@ -248,6 +258,20 @@ fn the_rotation_after_a_lost_value_may_keep_its_user_and_cannot_go_back() {
     machine.run(id);
     rotate(&mut machine);
     assert!(!is_reported(&machine));
+}
+
+#[test]
+fn no_abort_installs_a_value_again_that_may_have_ended_after_the_backup() {
+    // A rollback never enables a second user again, so its abort is safe.
+    for (strategy, is_refused) in [(overlapping(), true), (alternating(), false)] {
+        let mut machine = at_level_6(strategy);
+        let id = machine.trigger();
+        machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
+        restore_from_archive(&mut machine, false);
+        machine.ok(ConfirmRestore { reason: "checked".into() });
+        let outcome = machine.send("alice", crate::command::AbortRotation { id, reason: "errors".into() });
+        assert_eq!(outcome.err().map(|refusal| refusal.code), is_refused.then_some(Code::PastAbort));
+    }
 }
 
 #[test]

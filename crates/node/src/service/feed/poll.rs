@@ -44,7 +44,7 @@ pub(super) async fn poll_events(
     let (after, deadline) = (options.watch.after_revision, Instant::now() + options.wait);
     let mut revisions = context.feed_batches.watch_revisions();
     let mut linearized = context.shared_read.read().await?;
-    check_cursor(after, &linearized.state)?;
+    check_cursor(call, view, after, &linearized.state).await?;
     let subscribed = view.visible_events(&linearized.state)?.subscription();
     let is_unchanged =
         |state: &State| view.visible_events(state).is_ok_and(|it| it.subscription() == subscribed);
