@@ -40,7 +40,7 @@ spec:
       probe:
         path: /accounts/{owner}/tokens/verify
         headers: {Authorization: 'Bearer {password}'}
-        where: {/result/status: active}
+        where: {/result/status: active, /result/id: '{principal}'}
         refused: [400, 401]
   access:
     token: {file: cloudflare.token}

@@ -33,5 +33,6 @@ spec:
       probe:
         path: /personal_access_tokens/self
         headers: {PRIVATE-TOKEN: '{password}'}
+        where: {/id: '{principal}'}
   access:
     token: {file: gitlab.token}

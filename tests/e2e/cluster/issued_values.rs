@@ -64,7 +64,7 @@ async fn an_adopted_value_is_matched_to_its_id_and_deleted_when_revoked() {
     let programs = cluster.folder().join("programs/keys-of-it");
     install(&programs);
     let probe = r#"#!/bin/sh
-if grep -q in-use && [ -e keys/by-hand ]; then echo '{"answer":"live"}'; else echo '{"answer":"refused","why":"no such key"}'; fi"#;
+if grep by-hand | grep -q in-use && [ -e keys/by-hand ]; then echo '{"answer":"live"}'; else echo '{"answer":"refused","why":"no such key"}'; fi"#;
     fs::write(programs.join("probe"), probe).unwrap();
     let key = |id: &str| programs.join("keys").join(id);
     let (client, mut resources) = (cluster.admin(), declared());

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use async_trait::async_trait;
 use provider_sdk::{
     AccountControl, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, IssueRequest, IssuedKey,
-    KeyInfo, KeyIssuer, KindDocs, Login, Material, NodeSettings, PreflightIssue, Probe, Provider,
+    KeyInfo, KeyIssuer, KeyRules, KindDocs, Login, Material, NodeSettings, PreflightIssue, Probe, Provider,
     Requirements, RetireRequest, TEMPORARY_PREFIX, TargetAddress, TemporaryUser, TemporaryUsers, ValueOrigin,
     bundle::BUNDLE_KEYS,
     params::{KindDescription, Param, ParamError, ParamType, Params},
@@ -66,6 +66,10 @@ impl TargetKind for Exec {
 
     fn capabilities(&self, target: &Target) -> Capabilities {
         value_settings(target).capabilities()
+    }
+
+    fn key_rules(&self, target: &Target) -> KeyRules {
+        value_settings(target).generic_key_rules()
     }
 
     fn address(&self, target: &Target) -> Result<TargetAddress, ParamError> {

@@ -18,9 +18,9 @@ use std::{
 use async_trait::async_trait;
 use call::TargetApiClient;
 use provider_sdk::{
-    AccountControl, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, KeyIssuer, KindDocs,
-    Login, Material, NodeSettings, Password, PreflightIssue, Probe, Provider, Requirements, RetireRequest,
-    TEMPORARY_PREFIX, TargetAddress, TemporaryUser, TemporaryUsers, ValueOrigin,
+    AccountControl, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, KeyIssuer, KeyRules,
+    KindDocs, Login, Material, NodeSettings, Password, PreflightIssue, Probe, Provider, Requirements,
+    RetireRequest, TEMPORARY_PREFIX, TargetAddress, TemporaryUser, TemporaryUsers, ValueOrigin,
     http::{OutboundHttpClient as Client, ParsedResponse, check_url, one_line_excerpt},
     params::{KindDescription, Param, ParamError, ParamType, Params},
     secret::PASSWORD,
@@ -81,6 +81,10 @@ impl TargetKind for HttpTarget {
 
     fn capabilities(&self, target: &Target) -> Capabilities {
         value_settings(target).capabilities()
+    }
+
+    fn key_rules(&self, target: &Target) -> KeyRules {
+        value_settings(target).generic_key_rules()
     }
 
     fn address(&self, target: &Target) -> Result<TargetAddress, ParamError> {

@@ -8,6 +8,9 @@ use provider_sdk::{Fault, KeyInfo, Login, Probe, Provider, ValueOrigin, is_built
 use super::StepTools;
 use crate::{deadline::timeout, task::LoginProbeRequest, thread_pool};
 
+/// Serves as both the id and the account of a key that does not exist.
+const UNKNOWN_KEY: &str = "revolve-no-such-key";
+
 /// Why an adopted value cannot be matched to its id.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyMatchError {
@@ -21,6 +24,11 @@ pub enum KeyMatchError {
         "the target does not show whether it belongs to `{accounts}`; adopt it with one user, and then add the second"
     )]
     UnknownAccount { accounts: String },
+    #[error(
+        "nothing shows that it is `{id}`, which may be someone else's key; make `probe` refuse the value under another \
+         `principal`, or start without adopting it (see `revolve help api-keys`)"
+    )]
+    UnconfirmedId { id: String },
 }
 
 /// Finds the key that has an adopted value. If the target cannot identify a value, it must be the accounts' only key.
@@ -88,6 +96,16 @@ async fn match_key(
             let [account] =
                 <[String; 1]>::try_from(accepting).map_err(|_| KeyMatchError::UnknownAccount { accounts })?;
             Ok(account.into())
+        }
+        // The caller logs in under this id. That confirms the id only if the login fails under another one.
+        (None, [only]) if rules.may_accept_foreign_keys => {
+            match provider.probe(&Login::new(UNKNOWN_KEY, request.login.material.clone())).await {
+                Probe::Refused(_) => Ok(only.clone()),
+                Probe::Unknown(fault) => Err(fault.with_context("testing it under a wrong id").into()),
+                Probe::Live | Probe::Admitted(_) | Probe::Untestable(_) => {
+                    Err(KeyMatchError::UnconfirmedId { id: only.id.clone() })
+                }
+            }
         }
         (None, [only]) => Ok(only.clone()),
         (None, []) if cannot_list => Ok(accounts.into()),

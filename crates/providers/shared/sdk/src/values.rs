@@ -5,7 +5,8 @@ use secrecy::ExposeSecret as _;
 use types::{strategy::Strategy, target::Target};
 
 use crate::{
-    Capabilities, Fault, InstallRequest, Login, Material, Probe, Provider, RetireRequest, ValueOrigin,
+    Capabilities, Fault, InstallRequest, KeyRules, Login, Material, Probe, Provider, RetireRequest,
+    ValueOrigin,
     params::{Param, ParamError, ParamType, Params},
     provider::unknown_password_fault,
     target::StrategyError,
@@ -74,6 +75,13 @@ impl ValueSettings {
             distinguishes_sessions: self.allows_multiple,
             expires_users: true,
         }
+    }
+
+    /// The rules of an `exec` or `http` target, about whose service nothing else is known.
+    #[must_use]
+    pub fn generic_key_rules(self) -> KeyRules {
+        let is_issued = self.origin == ValueOrigin::Issued;
+        KeyRules { may_accept_foreign_keys: is_issued, ..KeyRules::default() }
     }
 
     /// Revokes an unknown value by overwriting it with `stand_in` and retiring that. This only works if an account has
