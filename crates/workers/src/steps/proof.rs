@@ -128,8 +128,8 @@ pub(super) async fn prove_refused(
         let delays_replacement =
             is_replacement(rotation) && judge.since_retirement(version.number) >= MAX_LAG_WAIT;
         // A place that still accepts the version normally fails the step. In these cases it only stays pending.
-        let may_stay_pending = is_refused_somewhere
-            && (retry_closes_current_sessions(task, rotation, rules, name) || delays_replacement);
+        let may_stay_pending = (delays_replacement && (is_refused_somewhere || rules.may_cache_keys))
+            || (is_refused_somewhere && retry_closes_current_sessions(task, rotation, rules, name));
         for observation in observations {
             let mut observation = keep_pending_if_missed(rotation, rules, version.number, observation);
             let still_works =

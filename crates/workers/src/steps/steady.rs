@@ -14,6 +14,8 @@ use super::{StepTools, proof::PlaceProbes, rotation::candidate};
 use crate::task::{RotationContext, StepTask};
 
 const TESTS_PER_ROUND: usize = 4;
+/// Where the delay is unknown, no further round follows, so the only one is longer.
+const TESTS_FOR_UNKNOWN_DELAY: usize = 2 * TESTS_PER_ROUND;
 const MIN_PAUSE: Span = Span(100);
 
 /// A target without a delay needs only one test.
@@ -76,8 +78,8 @@ pub(super) async fn await_steady_success(
     Ok(Some(StepOutcome::observed(note, vec![VersionObservation { version: candidate.number, observation }])))
 }
 
-/// Tests a login that must be refused: once, or for one round if there is a `delay`. Returns the first test that was not
-/// refused everywhere, or else the last. Fails if no place has responded.
+/// Tests a login that must be refused: once, or for one round if the target may have a delay. Returns the first test that
+/// was not refused everywhere, or else the last. Fails if no place has responded.
 pub(super) async fn probe_for_refusal(
     task: &StepTask,
     tools: &dyn StepTools,
@@ -86,11 +88,16 @@ pub(super) async fn probe_for_refusal(
     delay: Span,
 ) -> Result<PlaceProbes, Fault> {
     let mut probes = provider.probe_everywhere(login).await;
-    for _ in 1..tests_per_round(delay) {
+    let is_delay_unknown = delay == Span(0) && tools.key_rules(&task.target).may_cache_keys;
+    let test_count = if is_delay_unknown { TESTS_FOR_UNKNOWN_DELAY } else { tests_per_round(delay) };
+    for _ in 1..test_count {
         if !probes.iter().all(|(_, probe)| matches!(probe, Probe::Refused(_))) {
             break;
         }
         probes = tools.provider(&task.target, task.access.as_ref())?.probe_everywhere(login).await;
+    }
+    if is_delay_unknown && let [(_, Probe::Refused(reason))] = &mut probes[..] {
+        *reason = format!("{test_count} test logins in a row were refused: {reason}");
     }
     if probes.iter().any(|(_, probe)| !matches!(probe, Probe::Unknown(_))) {
         return Ok(probes);

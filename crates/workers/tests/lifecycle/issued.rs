@@ -230,3 +230,25 @@ async fn the_refusal_of_a_kept_key_is_not_proven_until_the_key_is_gone() {
         assert_eq!(results, [(status, status == PlaceStatus::NotProven)], "{proof:?}");
     }
 }
+
+#[tokio::test]
+async fn a_key_that_one_server_still_accepts_is_not_refused_and_does_not_delay_its_replacement() {
+    let probe = r#"#!/bin/sh
+if rm cached 2>/dev/null; then echo '{"answer":"live"}'; else touch cached; echo '{"answer":"refused"}'; fi"#;
+    let login = Login::new("key-1", Material::new([("secret".to_owned(), "ours".into())]));
+    let mut fixture = Fixture::new();
+    fs::write(fixture.program_file("probe"), probe).unwrap();
+    let accepted = [(String::new(), Time(1))].into();
+    fixture
+        .proof
+        .versions
+        .insert(2, VersionEvidence { accepted, retired: Some(Time(1)), ..Default::default() });
+    (fixture.proof.keeps_evidence, fixture.proof.now) = (true, Time(60_000));
+    let proof = fixture.perform(Step::ProveRefused, Some(&login), &["key-1"]).await;
+    assert!(matches!(proof, StepOutcome::StillLive { .. }), "{proof:?}");
+
+    fixture.proof.expects_replacement = true;
+    let proof = fixture.perform(Step::ProveRefused, Some(&login), &["key-1"]).await;
+    let StepOutcome::Observed { places, .. } = &proof else { panic!("{proof:?}") };
+    assert_eq!(places[0].observation.found, PlaceStatus::NotReached, "{proof:?}");
+}

@@ -43,6 +43,11 @@ impl TrialRotation<'_> {
     }
 
     pub(crate) async fn check_disagreement(&mut self) -> CheckResult {
+        if self.rules().may_cache_keys {
+            let (old, caching) = self.replay(Mischief::Caches).await?;
+            let outcome = self.run_at(&caching, Step::ProveRefused, self.rotation(None, &[old])).await;
+            expect(matches!(outcome, StepOutcome::StillLive { .. }), "a server with a cache", &outcome)?;
+        }
         let (old, lagging) = self.replay(Mischief::Disagrees).await?;
         let (condition, number) = ("servers that disagree", old.number);
         if self.suite.strategy.has_overlap() {
@@ -241,6 +246,8 @@ enum Mischief {
     RefusesEverything,
     /// Every second connection reaches a server that has not learnt of the rotation.
     Disagrees,
+    /// Like `Disagrees`, at a target that declares no delay.
+    Caches,
 }
 
 /// A target with the places of the real one. Unless it lags, it accepts only the current value.
@@ -258,7 +265,8 @@ struct ReplayedTarget {
 impl StepTools for ReplayedTarget {
     fn provider(&self, _: &Target, _: Option<&Material>) -> Result<Box<dyn Provider>, Fault> {
         let is_odd = self.connections.fetch_add(1, Ordering::Relaxed) % 2 == 1;
-        Ok(Box::new(Self { is_lagging: is_odd && self.mischief == Mischief::Disagrees, ..self.clone() }))
+        let is_lagging = is_odd && matches!(self.mischief, Mischief::Disagrees | Mischief::Caches);
+        Ok(Box::new(Self { is_lagging, ..self.clone() }))
     }
 
     fn capabilities(&self, target: &Target) -> Result<Capabilities, Fault> {
@@ -266,7 +274,10 @@ impl StepTools for ReplayedTarget {
     }
 
     fn key_rules(&self, target: &Target) -> KeyRules {
-        let delay = if self.mischief == Mischief::RefusesEverything { Span(0) } else { DELAY };
+        let delay = match self.mischief {
+            Mischief::RefusesEverything | Mischief::Caches => Span(0),
+            Mischief::None | Mischief::Disagrees => DELAY,
+        };
         KeyRules { usable_after: delay, refused_after: delay, ..self.tools.key_rules(target) }
     }
 
