@@ -124,7 +124,7 @@ pub struct ProofContext {
     pub may_have_lost_key: bool,
     /// For `Install`: the credential's other versions, whose values the target must not issue again.
     pub earlier_values: Vec<EarlierValue>,
-    /// The step is an ending that the cluster repeats if its outcome is unknown.
+    /// The cluster repeats a retirement or a rollback whose outcome is unknown, and allows for its request to arrive late.
     pub repeats_lost_ending: bool,
     /// A restore has lost the value that applications may still be using.
     pub is_current_lost: bool,

@@ -226,6 +226,7 @@ impl<'a> SweptCredential<'a> {
                 if is_cut && matches!(&outcome, StepOutcome::Failed { failure, .. } if !failure.class.is_transient()) {
                     self.report(step.as_str(), format!("a lost connection counts as a lasting failure: {outcome}"));
                 }
+                self.check_late_request(step, &outcome);
                 self.check_current(step).await;
             }
             if matches!(outcome, StepOutcome::Failed { .. }) {
@@ -263,6 +264,17 @@ impl<'a> SweptCredential<'a> {
                 }
                 self.placeholder = Some(PlaceholderKey::Issued { id: key.id.clone() });
             }
+        }
+    }
+
+    /// The target may yet carry out a request that was cut. The cluster allows for that only after an unknown outcome.
+    fn check_late_request(&self, step: Step, outcome: &StepOutcome) {
+        let was_cut = self.failed.as_ref().is_some_and(|call| {
+            call.fault == CallFault::Cut && (call.text == "retire" || call.text.starts_with("DELETE /"))
+        });
+        let reuses_user = self.sweep.strategy.usernames().len() > 1;
+        if step == Step::Retire && was_cut && reuses_user && matches!(outcome, StepOutcome::Failed { .. }) {
+            self.report(step.as_str(), format!("a request that may arrive late counts as failed: {outcome}"));
         }
     }
 
@@ -333,6 +345,7 @@ impl<'a> SweptCredential<'a> {
             proof: ProofContext {
                 keeps_evidence: true,
                 may_have_lost_key: true,
+                repeats_lost_ending: true,
                 now: now(),
                 versions: retiring.iter().map(|it| (it.number, evidence.clone())).collect(),
                 recorded_rights: self.rights.clone(),

@@ -3,10 +3,8 @@
 use model::{
     State,
     evidence::{EndedLogin, VersionEvidence},
-    process::{
-        attempt::Job,
-        rotation::{Rotation, RotationOrder, RotationStage},
-    },
+    level::Level,
+    process::rotation::{Rotation, RotationOrder, RotationStage},
     resource::credential::{Credential, Version},
 };
 use workers::task::{EarlierValue, ProofContext, RotationContext, SurvivorDoubt};
@@ -35,7 +33,7 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
         expects_replacement: open_rotation.is_some_and(|open| open.order == RotationOrder::RevokeFirst),
         may_have_lost_key: state.may_have_lost_key(rotation),
         earlier_values: earlier_values(state, rotation),
-        repeats_lost_ending: state.may_end_early(Job::Rotation(rotation.id)),
+        repeats_lost_ending: state.level() >= Level::SIXTH,
         is_current_lost: state.lost().get(&credential.name).is_some(),
         revived: revived.map(EndedLogin::from).collect(),
         recorded_rights: state.recorded_rights(&credential.name).cloned(),

@@ -205,7 +205,7 @@ pub async fn step(task: &StepTask, tools: &dyn StepTools) -> StepOutcome {
     outcome.unwrap_or_else(|fault| failure_outcome(task, tools, fault))
 }
 
-/// The outcome of a step that timed out. An install's effect is unknown; any other step can be repeated.
+/// The outcome of a step that timed out, whose effect is unknown.
 #[must_use]
 pub fn timeout_outcome(task: &StepTask, tools: &dyn StepTools, within: Duration) -> StepOutcome {
     let message = format!("timed out after {} ms", within.as_millis());
@@ -222,23 +222,24 @@ const fn max_retry_delay(class: FailureClass) -> Span {
     }
 }
 
-/// Whether a failed retirement has sent a request that got no response, and that would end the replacement if it arrived
-/// late. A request to delete an issued key names only that key.
-fn may_end_replacement(task: &StepTask, tools: &dyn StepTools, fault: &Fault) -> bool {
+/// Whether a retirement or a rollback with an unknown effect could end a later value if the target carried it out late.
+/// Neither a request that was finally rejected can do that, nor one that names a single issued key.
+fn may_end_later_value(task: &StepTask, tools: &dyn StepTools, fault: &Fault) -> bool {
     let StepSubject::Rotation(rotation) = &task.subject else { return false };
     let is_by_id = matches!(rotation.strategy, Strategy::Overlapping { .. })
         && tools.capabilities(&task.target).is_ok_and(|it| it.origin == ValueOrigin::Issued);
     rotation.proof.repeats_lost_ending
         && rotation.ring.is_none()
-        && fault.class == FailureClass::Unreachable
+        && fault.class.is_transient()
+        && !fault.is_at_store
         && !is_by_id
 }
 
-/// Converts a fault to an outcome. Only an install or a retirement can have an unknown outcome.
+/// Converts a fault to an outcome. Only a step that changes a login can have an unknown outcome.
 fn failure_outcome(task: &StepTask, tools: &dyn StepTools, fault: Fault) -> StepOutcome {
     match (task.step, fault.effect) {
         (Step::Install, Effect::Unknown) => StepOutcome::Unknown { message: fault.message.into() },
-        (Step::Retire, Effect::Unknown) if may_end_replacement(task, tools, &fault) => {
+        (Step::Retire | Step::Rollback, Effect::Unknown) if may_end_later_value(task, tools, &fault) => {
             StepOutcome::Unknown { message: fault.message.into() }
         }
         _ => StepOutcome::Failed {

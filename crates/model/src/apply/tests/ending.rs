@@ -4,15 +4,15 @@ use super::{
     Machine,
     lease::done,
     machine::{
-        adopt, alternating, begin, consumer, credential, failed, probed, revoke, schedule, single, target,
-        unknown,
+        adopt, alternating, begin, consumer, credential, failed, overlapping, probed, revoke, schedule,
+        single, target, unknown,
     },
     name,
 };
 use crate::{
     command::{
-        AnnounceNode, Command, FinishAttempt, PutCredential, PutTarget, RaiseLevel, RecordAttempts,
-        RecordSecretRead, ReportReachable, TriggerSchedule,
+        AbortRotation, AnnounceNode, Command, FinishAttempt, PutCredential, PutTarget, RaiseLevel,
+        RecordAttempts, RecordSecretRead, ReportReachable, TriggerSchedule,
     },
     feed::event::{ReasonCode, RevocationSubject},
     level::Level,
@@ -21,9 +21,10 @@ use crate::{
     process::{
         WorkPriority,
         attempt::{FailureClass, Job, Liveness, Step, StepOutcome, UnfinishedStep},
+        rotation::RotationStage,
     },
     refusal::Code,
-    resource::credential::Strategy,
+    resource::{credential::Strategy, schedule::OverlapEndAction},
     time::{Span, Time},
 };
 
@@ -204,30 +205,80 @@ fn a_replacement_waits_for_a_retirement_that_may_still_arrive() {
     }
 }
 
-#[test]
-fn the_next_rotation_allows_for_an_install_of_a_finished_one_that_may_still_arrive() {
-    for is_revoked in [true, false] {
-        let mut machine = estate(single(), Level::SIXTH);
-        let first = machine.trigger();
-        let job = Job::Rotation(first);
-        machine.perform(first, &[Step::Prepare]);
-        let fence = machine.begin(job, Step::Install);
-        let deadline = machine.rotation(first).progress.attempt.unwrap().deadline;
-        machine.finish(job, fence, unknown());
-        machine.attempt(job, Step::Probe, probed(Liveness::Refused));
-        machine.wait_for_retry(first);
-        machine.run(first);
-        assert!(machine.stage(first).is_terminal());
-        if is_revoked {
-            let Job::Rotation(next) = leak(&mut machine, "orders-db") else { unreachable!() };
-            check_is_ended_twice(&mut machine, next, deadline);
+/// Finishes a rotation in which the first attempt at `step` has `outcome`. Returns the deadline of that attempt.
+fn rotate_with_outcome(machine: &mut Machine, step: Step, outcome: StepOutcome) -> Time {
+    let mut put = schedule("nightly", "orders-db");
+    put.policy.on_overlap_end = OverlapEndAction::Retire;
+    machine.ok(put);
+    let id = machine.trigger();
+    let job = Job::Rotation(id);
+    machine.perform(id, &[Step::Prepare]);
+    if step == Step::Rollback {
+        machine.perform(id, &[Step::Install]);
+        machine.ok(AbortRotation { id, reason: "not today".into() });
+    }
+    let (mut outcome, mut deadline) = (Some(outcome), Time(0));
+    while !machine.stage(id).is_terminal() {
+        if machine.stage(id) == RotationStage::Drain {
+            let until = machine.rotation(id).drain_until.unwrap();
+            if step == Step::Retire && until > machine.now {
+                machine.wait_until(until);
+                continue;
+            }
+        }
+        let (next, _) = machine.state.pending_step(job).unwrap();
+        machine.wait_for_retry(id);
+        if let Some(outcome) = outcome.take_if(|_| next == step) {
+            let fence = machine.begin(job, step);
+            deadline = machine.rotation(id).progress.attempt.unwrap().deadline;
+            machine.finish(job, fence, outcome);
         } else {
-            let next = machine.trigger();
-            machine.refused(Code::NotYet, begin(Job::Rotation(next), Step::Prepare));
-            machine.wait_until(deadline);
-            machine.perform(next, &[Step::Prepare]);
+            machine.perform(id, &[next]);
         }
     }
+    deadline
+}
+
+#[test]
+fn the_next_rotation_allows_for_each_request_of_a_finished_one_that_may_still_arrive() {
+    let overlaps =
+        [alternating(), overlapping()].map(|it| [(it.clone(), Step::Retire), (it, Step::Rollback)]);
+    let others = [(single(), Step::Install), (single(), Step::Rollback)];
+    for (strategy, step) in overlaps.into_iter().flatten().chain(others) {
+        for is_revoked in [true, false] {
+            let mut machine = estate(strategy.clone(), Level::SIXTH);
+            let deadline = rotate_with_outcome(&mut machine, step, unknown());
+            if is_revoked {
+                let Job::Rotation(next) = leak(&mut machine, "orders-db") else { unreachable!() };
+                check_is_ended_twice(&mut machine, next, deadline);
+            } else {
+                let next = machine.trigger();
+                machine.refused(Code::NotYet, begin(Job::Rotation(next), Step::Prepare));
+                machine.wait_until(deadline);
+                machine.perform(next, &[Step::Prepare]);
+            }
+        }
+    }
+}
+
+#[test]
+fn the_next_rotation_does_not_wait_for_a_request_that_was_never_sent() {
+    let mut machine = estate(alternating(), Level::SIXTH);
+    rotate_with_outcome(&mut machine, Step::Retire, failed(FailureClass::Unreachable, Span(0)));
+    let next = machine.trigger();
+    machine.perform(next, &[Step::Prepare]);
+}
+
+#[test]
+fn a_revocation_allows_for_a_late_install_from_before_the_rotation_that_it_interrupts() {
+    let mut machine = estate(alternating(), Level::SIXTH);
+    let first = machine.trigger();
+    machine.perform(first, &[Step::Prepare]);
+    machine.attempt(Job::Rotation(first), Step::Install, unknown());
+    machine.run(first);
+    let (deadline, next) = (machine.rotation(first).progress.retry.settled_by, machine.trigger());
+    leak(&mut machine, "orders-db");
+    check_is_ended_twice(&mut machine, next, deadline);
 }
 
 #[test]

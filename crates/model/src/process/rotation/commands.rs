@@ -206,7 +206,7 @@ impl State {
             }
         }
         rotation.stage = order.next_stage(rotation.completed_stages);
-        self.await_earlier_install(&mut rotation);
+        self.await_late_requests(&mut rotation);
         self.set_open_rotation(credential, Some(id));
         self.write_rotation(rotation);
         self.update_job_wait(id);

@@ -2,15 +2,15 @@
 //! feature level 6 on.
 //!
 //! That attempt could bring the value back, or end its replacement. So the value is ended at once, and again after the
-//! attempt's deadline. Only then is it tested and replaced. The attempt may be one of the ending itself, or an install of a
-//! rotation that has already finished.
+//! attempt's deadline. Only then is it tested and replaced. The attempt may be one of the ending itself, or belong to a
+//! rotation that has already finished. A routine rotation waits for such an attempt before it begins.
 
 use super::{Rotation, RotationCause, RotationOrder, RotationStage};
 use crate::{
     State,
     level::Level,
     name::NodeId,
-    note::note,
+    note::{NoteCode, note},
     process::{
         Job,
         attempt::{Attempt, Step, StepOutcome},
@@ -93,40 +93,48 @@ impl State {
         attempt: Option<&Attempt>,
         outcome: &StepOutcome,
     ) {
-        let Some(attempt) = attempt.filter(|attempt| attempt.step == Step::Retire) else { return };
-        if !matches!(outcome, StepOutcome::Unknown { .. }) || !self.may_end_early(Job::Rotation(rotation.id))
-        {
+        let Some(attempt) = attempt.filter(|it| matches!(it.step, Step::Retire | Step::Rollback)) else {
+            return;
+        };
+        if self.level() < Level::SIXTH || !matches!(outcome, StepOutcome::Unknown { .. }) {
             return;
         }
-        if attempt.deadline > self.now() {
+        if self.may_end_early(Job::Rotation(rotation.id)) && attempt.deadline > self.now() {
             rotation.retire_again_at = rotation.retire_again_at.max(Some(attempt.deadline));
         }
         let retry = &mut rotation.progress.retry;
         retry.not_before = retry.not_before.min(self.now().plus(MAX_ENDING_BACKOFF));
     }
 
-    /// Makes a new rotation allow for an install of an earlier one whose request may still arrive.
-    pub(super) fn await_earlier_install(&self, rotation: &mut Rotation) {
+    /// Makes a new rotation allow for the changes of earlier ones whose requests may still arrive.
+    pub(super) fn await_late_requests(&self, rotation: &mut Rotation) {
         if self.level() < Level::SIXTH || rotation.ring.is_some() {
             return;
         }
+        let Some(credential) = self.credentials().get(&rotation.credential) else { return };
         let ended =
             self.index.ended_rotations_of(&rotation.credential).filter_map(|id| self.rotations().get(&id));
         let deadline = ended
-            .filter(|earlier| earlier.progress.retry.settled_by > self.now())
-            .filter(|earlier| earlier.history.iter().any(|entry| entry.stage == RotationStage::Uncertain))
+            .filter(|earlier| earlier.progress.retry.settled_by > self.now() && earlier.had_unknown_change())
             .map(|earlier| earlier.progress.retry.settled_by)
             .max();
         let Some(deadline) = deadline else { return };
-        let strategy = self.credentials().get(&rotation.credential).map(|credential| &credential.strategy);
-        if rotation.cause == RotationCause::Revoked && rotation.order != RotationOrder::OverlapFirst {
-            rotation.retire_again_at = Some(deadline);
-        } else if matches!(strategy, Some(Strategy::SingleUser { .. })) {
-            // The late request would overwrite the next password.
-            rotation.progress.retry.not_before = deadline;
-        } else {
-            // The request concerns a value that stays in use, and waiting could let that value expire.
+        // A request about an issued key or certificate cannot touch another one, and waiting could let that one expire.
+        let is_certificate =
+            self.targets().get(&credential.target).is_some_and(|it| it.profile().is_certificate);
+        let has_key_ids = matches!(&credential.strategy, Strategy::Overlapping { username }
+            if self.versions_of(&rotation.credential).any(|version| version.principal != *username));
+        if is_certificate || has_key_ids {
             return;
+        }
+        let ends_first = rotation.order != RotationOrder::OverlapFirst;
+        // A rotation that takes over an overlap ends and reuses the old user, while the request was for the current one.
+        let changes_other_user =
+            ends_first && matches!(credential.strategy, Strategy::AlternatingUsers { .. });
+        if ends_first && rotation.cause == RotationCause::Revoked {
+            rotation.retire_again_at = Some(deadline);
+        } else if !changes_other_user {
+            rotation.progress.retry.not_before = deadline;
         }
         rotation.progress.retry.settled_by = deadline;
     }
@@ -176,5 +184,16 @@ impl State {
             Job::Rotation(_) => self.is_ending(job),
             Job::Grant(_) => matches!(self.step_of(job), Some(Step::Retire | Step::Sever)),
         }
+    }
+}
+
+impl Rotation {
+    /// Whether an attempt to change a login has had an unknown outcome.
+    fn had_unknown_change(&self) -> bool {
+        use RotationStage::{Install, Retire, Rollback};
+        self.history.iter().any(|entry| {
+            matches!(entry.stage, Install | Retire | Rollback)
+                && entry.note.has_code(NoteCode::OutcomeUnknown)
+        })
     }
 }

@@ -36,7 +36,7 @@ struct ServiceState {
     /// This many logins still get the result from before the last change.
     stale_probes: u32,
     loses_next_response: bool,
-    times_out_retiring: bool,
+    retire_fault: Option<Fault>,
     /// What the next request for a key returns instead of a new one.
     next_key: Option<Login>,
     last_used: Option<Time>,
@@ -152,8 +152,9 @@ impl Provider for KeyService {
         if self.rules.keeps_last && self.ids() == [id.as_str()] {
             return Err(Fault::rejected("it is the last key"));
         }
-        if std::mem::take(&mut self.state().times_out_retiring) {
-            return Err(Fault::response_lost("timed out"));
+        let fault = self.state().retire_fault.take();
+        if let Some(fault) = fault {
+            return Err(fault);
         }
         self.state().keys.remove(id);
         Ok(String::new())
@@ -419,12 +420,15 @@ async fn a_key_that_is_missing_from_the_list_is_kept_while_it_may_be_in_use() {
 }
 
 #[tokio::test]
-async fn a_retirement_without_a_response_is_unknown_if_it_could_end_the_replacement() {
-    for service in [KeyService::default(), in_place(false)] {
+async fn a_retirement_without_a_clear_response_is_unknown_if_it_could_end_the_replacement() {
+    let faults = [Fault::response_lost("timed out"), Fault::response_lost("HTTP 504").into_retryable()];
+    for (service, fault) in
+        faults.into_iter().flat_map(|it| [(KeyService::default(), it.clone()), (in_place(false), it)])
+    {
         let suite = service.suite();
         let mut trial = TrialRotation::new(&suite);
         trial.add_version().await.unwrap();
-        service.state().times_out_retiring = true;
+        service.state().retire_fault = Some(fault);
         let mut rotation = trial.rotation(None, &trial.versions);
         rotation.proof.repeats_lost_ending = true;
         let outcome = trial.run_once(&trial.task(Step::Retire, StepSubject::Rotation(rotation))).await;
