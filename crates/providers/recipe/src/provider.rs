@@ -383,8 +383,11 @@ impl KeyIssuer for RecipeProvider {
         run.execute().await?;
         for item in run.scope.list(items)? {
             run.scope.set("item", item);
-            // An item that `where` excludes need not have the fields of a key.
-            keys.extend(self.read_key(&mut run, account).ok());
+            // An item that `where` excludes need not be a key, and then has no id.
+            let id = run.operation.id.as_ref();
+            if id.is_none() || matches!(run.scope.optional_text(id), Ok(Some(_))) {
+                keys.push(self.read_key(&mut run, account)?);
+            }
         }
         Ok(Some(keys))
     }

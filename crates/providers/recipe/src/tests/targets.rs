@@ -330,6 +330,17 @@ async fn only_marked_keys_count_as_issued_and_adopted_keys_count_as_active() {
 }
 
 #[tokio::test]
+async fn the_usage_list_fails_for_an_unreadable_key_and_skips_items_without_an_id() {
+    let (_, text) = crate::CATALOG.iter().find(|(name, _)| *name == "gitea-access-token").unwrap();
+    let text = text.replace("item.last_used_at if item.last_used_at != item.created_at", "item.used + 1");
+    for (tokens, is_readable) in [(r#"[{"used": "x"}]"#, true), (r#"[{"id": 1, "used": "x"}]"#, false)] {
+        let server = ScriptedServer::start(&[(200, "x-total-count: 1", tokens)]);
+        let provider = connect_to_text(&server, "gitea-access-token", &text, &[("admin_user", "revolve")]);
+        assert_eq!(provider.issuer().list_key_usage("app").await.is_ok(), is_readable, "{tokens}");
+    }
+}
+
+#[tokio::test]
 async fn a_key_that_has_got_a_retired_id_after_a_restore_is_not_deleted() {
     let (gitea, grafana, gitlab) = (
         ("gitea-access-token", ("admin_user", "revolve")),
