@@ -171,6 +171,27 @@ pub(super) async fn retire_lost_keys(
     Ok(describe_deleted(&lost).into_iter().chain(kept).collect())
 }
 
+/// Deletes the lost keys that the target had not listed yet when the candidate was issued again. A failure only yields a
+/// note, because nobody has their secrets.
+pub(super) async fn retire_late_keys(
+    rotation: &RotationContext,
+    rules: KeyRules,
+    provider: &dyn Provider,
+) -> Option<String> {
+    // Applications may be using a marked key that a restore has lost.
+    if rotation.candidate.is_none() || !rotation.proof.may_have_lost_key || rotation.proof.is_current_lost {
+        return None;
+    }
+    let retired = async {
+        let account = next_user(rotation);
+        let listed = list_keys(account, rules, provider).await?;
+        let lost = own_keys::find_lost_candidates(rotation, account, &listed, provider).await?;
+        retire_by_id(&lost, provider).await?;
+        Ok::<_, Fault>(describe_deleted(&lost))
+    };
+    retired.await.unwrap_or_else(|fault| Some(format!("the key of a lost response may remain: {fault}")))
+}
+
 /// Fails if the account has keys that Revolve has never held. They may be in use by others, so a person has to end them.
 pub(super) async fn require_no_unrecorded_keys(
     rotation: &RotationContext,

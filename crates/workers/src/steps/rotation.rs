@@ -374,6 +374,9 @@ async fn retire(
             false => provider.retire(&request).await?,
         });
     }
+    if origin == ValueOrigin::Issued {
+        notes.extend(Box::pin(keys::retire_late_keys(rotation, rules, provider)).await);
+    }
     notes.extend(readers::describe_unconfirmed_stores(rotation));
     Ok(join_notes(notes))
 }

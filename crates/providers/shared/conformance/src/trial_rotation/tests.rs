@@ -293,6 +293,22 @@ async fn the_suite_deletes_only_its_own_keys_with_and_without_marks() {
 }
 
 #[tokio::test]
+async fn a_lost_key_that_is_listed_late_is_deleted_with_the_old_one() {
+    let service = KeyService::default();
+    let suite = service.suite();
+    let mut trial = TrialRotation::new(&suite);
+    trial.add_version().await.unwrap();
+    service.state().loses_next_response = true;
+    service.state().filtered = Some("key-2".to_owned());
+    trial.add_version().await.unwrap();
+    service.state().filtered = None;
+    service.add_key("by-hand");
+    let rotation = trial.rotation(trial.versions.last(), &trial.versions[..1]);
+    trial.run_to_completion(Step::Retire, rotation).await.unwrap();
+    assert_eq!(service.ids(), ["by-hand", "key-3"]);
+}
+
+#[tokio::test]
 async fn an_unmarked_key_with_a_number_is_deleted_although_its_account_is_locked() {
     let service = KeyService::default();
     let suite = service.suite();
