@@ -21,7 +21,8 @@ pub(crate) enum CheckError {
     NotProven { error: Box<Self>, retired: String },
     #[error(
         "the test would replace the current key or password of `{accounts}`, which an application may be using, so \
-         nothing was changed; name only spare accounts, and pass the current value of each with a `--value-file`"
+         nothing was changed; name only spare accounts, and pass the current value of each with a `--value-file`; \
+         if one has no value yet, give it one at the service first"
     )]
     ExistingValueNotGiven { accounts: String },
     #[error("there is no {0} version")]
