@@ -36,7 +36,7 @@ struct ServiceState {
     /// This many logins still get the result from before the last change.
     stale_probes: u32,
     loses_next_response: bool,
-    times_out_retiring: bool,
+    retire_fault: Option<Fault>,
     /// What the next request for a key returns instead of a new one.
     next_key: Option<Login>,
     last_used: Option<Time>,
@@ -152,8 +152,9 @@ impl Provider for KeyService {
         if self.rules.keeps_last && self.ids() == [id.as_str()] {
             return Err(Fault::rejected("it is the last key"));
         }
-        if std::mem::take(&mut self.state().times_out_retiring) {
-            return Err(Fault::response_lost("timed out"));
+        let fault = self.state().retire_fault.take();
+        if let Some(fault) = fault {
+            return Err(fault);
         }
         self.state().keys.remove(id);
         Ok(String::new())
@@ -292,6 +293,22 @@ async fn the_suite_deletes_only_its_own_keys_with_and_without_marks() {
 }
 
 #[tokio::test]
+async fn a_lost_key_that_is_listed_late_is_deleted_with_the_old_one() {
+    let service = KeyService::default();
+    let suite = service.suite();
+    let mut trial = TrialRotation::new(&suite);
+    trial.add_version().await.unwrap();
+    service.state().loses_next_response = true;
+    service.state().filtered = Some("key-2".to_owned());
+    trial.add_version().await.unwrap();
+    service.state().filtered = None;
+    service.add_key("by-hand");
+    let rotation = trial.rotation(trial.versions.last(), &trial.versions[..1]);
+    trial.run_to_completion(Step::Retire, rotation).await.unwrap();
+    assert_eq!(service.ids(), ["by-hand", "key-3"]);
+}
+
+#[tokio::test]
 async fn an_unmarked_key_with_a_number_is_deleted_although_its_account_is_locked() {
     let service = KeyService::default();
     let suite = service.suite();
@@ -419,12 +436,15 @@ async fn a_key_that_is_missing_from_the_list_is_kept_while_it_may_be_in_use() {
 }
 
 #[tokio::test]
-async fn a_retirement_without_a_response_is_unknown_if_it_could_end_the_replacement() {
-    for service in [KeyService::default(), in_place(false)] {
+async fn a_retirement_without_a_clear_response_is_unknown_if_it_could_end_the_replacement() {
+    let faults = [Fault::response_lost("timed out"), Fault::response_lost("HTTP 504").into_retryable()];
+    for (service, fault) in
+        faults.into_iter().flat_map(|it| [(KeyService::default(), it.clone()), (in_place(false), it)])
+    {
         let suite = service.suite();
         let mut trial = TrialRotation::new(&suite);
         trial.add_version().await.unwrap();
-        service.state().times_out_retiring = true;
+        service.state().retire_fault = Some(fault);
         let mut rotation = trial.rotation(None, &trial.versions);
         rotation.proof.repeats_lost_ending = true;
         let outcome = trial.run_once(&trial.task(Step::Retire, StepSubject::Rotation(rotation))).await;
