@@ -2,7 +2,7 @@
 
 mod service;
 
-use std::{collections::BTreeMap, fs, path::Path, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fs, path::Path};
 
 use document::{Declaration, kind::Spec};
 use harness::sweep::{FaultSweep, SweptCalls};
@@ -14,10 +14,9 @@ use model::{
         target::{SecretPolicy, Target},
     },
 };
-use provider_sdk::{IssueRequest, Login, Material, NodeSettings, Requirements, target::find_target_kind};
+use provider_sdk::{IssueRequest, Material, NodeSettings, Requirements, target::find_target_kind};
 use secrecy::SecretString;
 use service::{ADMIN, Service};
-use workers::{RealTools, steps::find_adopted_key, task::LoginProbeRequest};
 
 use crate::exam::{TestTarget, assert_covered};
 
@@ -74,43 +73,6 @@ async fn web_api_that_issues_keys_passes_the_conformance_suite() {
     }
     subject.run_suite_with_access(Some(access())).await;
     assert_eq!(service.keys(), 3, "only the other account's keys should remain");
-}
-
-#[tokio::test]
-async fn only_a_probe_that_checks_the_id_lets_a_key_be_adopted() {
-    let checks_id = KEYS.replace("path: /me,", "path: /me, where: {/key: '{principal}'},");
-    for (requests, owner, is_adopted) in
-        [(KEYS, "other", false), (checks_id.as_str(), "other", false), (checks_id.as_str(), "app", true)]
-    {
-        let service = Service::start(&["app", "other"]).await;
-        service.make_reliable();
-        let subject = TestTarget {
-            kind: "http",
-            params: params(&service, requests, &[("value", "issued"), ("overlap", "many")]),
-            password: None,
-            strategy: Strategy::Overlapping { username: "app".into() },
-            role: None,
-            application: None,
-            node: NodeSettings::default(),
-            outage: None,
-        };
-        let provider =
-            find_target_kind("http").unwrap().connect(&subject.target(), access(), &subject.node).unwrap();
-        let mut values = BTreeMap::new();
-        for account in ["app", "other"] {
-            let key = provider.issuer().issue_key(&IssueRequest::initial(account, "exam")).await.unwrap();
-            values.insert(account, key.login.material);
-        }
-        let login = Login::new("app", values[owner].clone());
-        let request = LoginProbeRequest { target: subject.target(), access: Some(access()), login };
-        let (tools, within) = (Arc::new(RealTools::default()), Duration::from_secs(30));
-        // Like `apply`, this logs in under the id that was found.
-        let works = match find_adopted_key(request, subject.strategy.clone(), tools, within).await {
-            Ok(key) => provider.probe(&Login::new(key.id, values[owner].clone())).await.is_accepted(),
-            Err(_) => false,
-        };
-        assert_eq!(works, is_adopted, "a key of `{owner}` with {requests}");
-    }
 }
 
 #[tokio::test]

@@ -64,7 +64,7 @@ async fn an_adopted_value_is_matched_to_its_id_and_deleted_when_revoked() {
     let programs = cluster.folder().join("programs/keys-of-it");
     install(&programs);
     let probe = r#"#!/bin/sh
-if grep by-hand | grep -q in-use && [ -e keys/by-hand ]; then echo '{"answer":"live"}'; else echo '{"answer":"refused","why":"no such key"}'; fi"#;
+if grep -q in-use && [ -e keys/by-hand ]; then echo '{"answer":"live"}'; else echo '{"answer":"refused","why":"no such key"}'; fi"#;
     fs::write(programs.join("probe"), probe).unwrap();
     let key = |id: &str| programs.join("keys").join(id);
     let (client, mut resources) = (cluster.admin(), declared());
@@ -80,6 +80,13 @@ if grep by-hand | grep -q in-use && [ -e keys/by-hand ]; then echo '{"answer":"l
     let refusal = client.apply(request.clone()).await.unwrap_err().to_string();
     assert!(refusal.contains("cannot be matched to its id") && refusal.contains("another"), "{refusal}");
     fs::remove_file(key("another")).unwrap();
+    let checks_id = probe.replace("grep -q in-use", "grep by-hand | grep -q in-use");
+    for (probe, is_confirmed) in [(probe, false), (&checks_id, true)] {
+        fs::write(programs.join("probe"), probe).unwrap();
+        let plan = client.apply(v1::ApplyRequest { dry_run: true, ..request.clone() }).await.unwrap();
+        let has_warning = format!("{plan:?}").contains("does not confirm that the adopted value is the key `by-hand`");
+        assert_eq!(has_warning, !is_confirmed, "{plan:?}");
+    }
     client.apply(request).await.unwrap();
 
     fs::write(key("later"), "").unwrap();

@@ -23,7 +23,7 @@ const REQUESTS: &str = "
 issue: {method: POST, path: /keys, principal: /id, secret: /token, expires: /expires}
 list: {path: /keys, id: /id, expires: /expires, lastUsed: /used}
 retire: {method: DELETE, path: '/keys/{principal}'}
-probe: {path: /me, where: {/id: '{principal}'}, headers: {x-token: '{password}'}}
+probe: {path: /me, headers: {x-token: '{password}'}}
 ";
 const HOUR_MS: u64 = 3_600_000;
 /// The adopted key rotates after half of this.
@@ -144,10 +144,10 @@ impl KeyService {
                 )
             }
             ["DELETE", path, ..] => (200, json!(self.keys.remove(path.trim_start_matches("/keys/")))),
-            _ => match self.keys.keys().find(|id| head.contains(&format!("x-token: token-{id}\r"))) {
-                Some(id) => (200, json!({ "id": id })),
-                None => (401, Value::Null),
-            },
+            _ if self.keys.keys().any(|id| head.contains(&format!("x-token: token-{id}\r"))) => {
+                (200, Value::Null)
+            }
+            _ => (401, Value::Null),
         }
     }
 }

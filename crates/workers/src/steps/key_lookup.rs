@@ -8,9 +8,6 @@ use provider_sdk::{Fault, KeyInfo, Login, Probe, Provider, ValueOrigin, is_built
 use super::StepTools;
 use crate::{deadline::timeout, task::LoginProbeRequest, thread_pool};
 
-/// Serves as both the id and the account of a key that does not exist.
-const UNKNOWN_KEY: &str = "revolve-no-such-key";
-
 /// Why an adopted value cannot be matched to its id.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyMatchError {
@@ -24,11 +21,14 @@ pub enum KeyMatchError {
         "the target does not show whether it belongs to `{accounts}`; adopt it with one user, and then add the second"
     )]
     UnknownAccount { accounts: String },
-    #[error(
-        "nothing shows that it is `{id}`, which may be someone else's key; make `probe` refuse the value under another \
-         `principal`, or start without adopting it (see `revolve help api-keys`)"
-    )]
-    UnconfirmedId { id: String },
+}
+
+/// The key that has an adopted value.
+#[derive(Debug)]
+pub struct AdoptedKey {
+    pub key: KeyInfo,
+    /// The target did not identify the value. The key was chosen because the account has no other.
+    pub is_assumed: bool,
 }
 
 /// Finds the key that has an adopted value. If the target cannot identify a value, it must be the accounts' only key.
@@ -37,7 +37,7 @@ pub async fn find_adopted_key(
     strategy: Strategy,
     tools: Arc<dyn StepTools>,
     within: Duration,
-) -> Result<KeyInfo, KeyMatchError> {
+) -> Result<AdoptedKey, KeyMatchError> {
     let secrets = request.secrets();
     let find = async move {
         timeout(within, match_key(&request, &strategy, &*tools)).await.map_err(|_| timed_out(within))?
@@ -73,12 +73,14 @@ async fn match_key(
     request: &LoginProbeRequest,
     strategy: &Strategy,
     tools: &dyn StepTools,
-) -> Result<KeyInfo, KeyMatchError> {
+) -> Result<AdoptedKey, KeyMatchError> {
     let provider = tools.provider(&request.target, request.access.as_ref())?;
     let (rules, accounts) = (tools.key_rules(&request.target), strategy.usernames().join("` or `"));
     let listed = list_keys(strategy, &*provider).await?;
     let cannot_list = listed.is_empty() && (rules.replaces_in_place || rules.rotates_itself);
-    match (identify_key(request, strategy, &*provider).await?, &listed[..]) {
+    let identified = identify_key(request, strategy, &*provider).await?;
+    let is_assumed = identified.is_none() && !listed.is_empty() && !rules.replaces_in_place;
+    let key = match (identified, &listed[..]) {
         // The key may be missing from the list, because some kinds list only the keys that Revolve has issued.
         (Some(found), _) => Ok(match listed.iter().find(|key| key.id == found.id) {
             Some(key) => KeyInfo { expires: key.expires.or(found.expires), ..key.clone() },
@@ -97,16 +99,6 @@ async fn match_key(
                 <[String; 1]>::try_from(accepting).map_err(|_| KeyMatchError::UnknownAccount { accounts })?;
             Ok(account.into())
         }
-        // The caller logs in under this id. That confirms the id only if the login fails under another one.
-        (None, [only]) if rules.may_accept_foreign_keys => {
-            match provider.probe(&Login::new(UNKNOWN_KEY, request.login.material.clone())).await {
-                Probe::Refused(_) => Ok(only.clone()),
-                Probe::Unknown(fault) => Err(fault.with_context("testing it under a wrong id").into()),
-                Probe::Live | Probe::Admitted(_) | Probe::Untestable(_) => {
-                    Err(KeyMatchError::UnconfirmedId { id: only.id.clone() })
-                }
-            }
-        }
         (None, [only]) => Ok(only.clone()),
         (None, []) if cannot_list => Ok(accounts.into()),
         (None, []) => Err(KeyMatchError::NoValue { accounts }),
@@ -114,7 +106,8 @@ async fn match_key(
             accounts,
             ids: several.iter().map(|key| key.id.clone()).collect(),
         }),
-    }
+    }?;
+    Ok(AdoptedKey { key, is_assumed })
 }
 
 async fn list_keys(strategy: &Strategy, provider: &dyn Provider) -> Result<Vec<KeyInfo>, Fault> {

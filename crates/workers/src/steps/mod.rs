@@ -49,7 +49,7 @@ pub use former_server::{ControlledPlaces, FormerLogin, FormerRefusal, end_at_for
 pub use grant_proof::TestedLeases;
 pub use health::{test_store_access, test_target_access};
 pub use internal::is_internal;
-pub use key_lookup::{KeyMatchError, find_adopted_key, read_key_times};
+pub use key_lookup::{AdoptedKey, KeyMatchError, find_adopted_key, read_key_times};
 use model::{
     process::attempt::{FailureClass, Step, StepFailure, StepOutcome, UnfinishedStep},
     resource::{

@@ -190,9 +190,8 @@ impl State {
             return (429, json!({ "message": "not so fast" }), true);
         }
         if path == ["me"] {
-            let key = self.keys.iter().find(|(_, (_, token, _))| request.login.ends_with(token.as_str()));
             return match self.is_valid_login(&request.login) {
-                true => (200, json!({ "key": key.map(|(id, _)| *id) }), true),
+                true => (200, json!({ "you": "are known" }), true),
                 // The error echoes the credentials, as careless APIs do.
                 false => (401, json!({ "message": format!("`{}` is no login", request.login) }), true),
             };

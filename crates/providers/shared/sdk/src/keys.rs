@@ -45,8 +45,6 @@ pub struct KeyRules {
     pub account_ignores_case: bool,
     /// The provider cannot tell Revolve's own test logins from the sessions of applications.
     pub lists_test_logins: bool,
-    /// The kind cannot look a value up, and its users write the test login, which may accept a key of any account.
-    pub may_accept_foreign_keys: bool,
     /// It is unknown whether some of the service's servers keep accepting a deleted key, so one refusal is no proof.
     pub may_cache_keys: bool,
 }

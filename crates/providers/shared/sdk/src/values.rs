@@ -80,8 +80,7 @@ impl ValueSettings {
     /// The rules of an `exec` or `http` target, about whose service nothing else is known.
     #[must_use]
     pub fn generic_key_rules(self) -> KeyRules {
-        let is_issued = self.origin == ValueOrigin::Issued;
-        KeyRules { may_accept_foreign_keys: is_issued, may_cache_keys: is_issued, ..KeyRules::default() }
+        KeyRules { may_cache_keys: self.origin == ValueOrigin::Issued, ..KeyRules::default() }
     }
 
     /// Revokes an unknown value by overwriting it with `stand_in` and retiring that. This only works if an account has

@@ -30,7 +30,10 @@ use provider_sdk::{
     target::find_target_kind,
 };
 use tokio::time::{Instant, timeout_at};
-use workers::task::{LoginProbeRequest, TargetCheck};
+use workers::{
+    steps::AdoptedKey,
+    task::{LoginProbeRequest, TargetCheck},
+};
 
 use super::{ApplySimulation, PlannedChange, notes::ChangeNotes, pending_changes};
 use crate::{
@@ -44,6 +47,8 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// Finding an adopted key at a web service takes a sign-in and several requests. Clients wait for ten seconds.
 const KEY_ADOPTION_TIMEOUT: Duration = Duration::from_secs(6);
 const MAX_CONCURRENT_CHECKS: usize = 8;
+/// Serves as both the id and the account of a key that does not exist.
+const UNKNOWN_KEY: &str = "revolve-no-such-key";
 
 /// The notes of each command, in command order.
 type NotesByCommand = Vec<ChangeNotes>;
@@ -72,11 +77,12 @@ pub(super) async fn try_adopted_passwords(
     for (((change, command), login_result), notes) in planned.iter_mut().zip(login_results).zip(&mut notes) {
         match login_result {
             None => {}
-            Some(LoginResult::Accepted(username, times, rights)) => {
+            Some(LoginResult::Accepted { username, times, rights, is_assumed }) => {
                 if let Command::PutCredential(PutCredential { adopt: Some(adopt), .. }) = command {
                     adopt.username.clone_from(&username);
                     (adopt.times, adopt.rights) = (times, rights.clone().unwrap_or_default());
                 }
+                notes.extend(is_assumed.then(|| assumed_key_warning(&username)));
                 change.verified_username = Some(username);
                 notes.extend(rights.err().map(|fault| fault.message));
             }
@@ -112,9 +118,23 @@ pub(super) async fn try_adopted_passwords(
     Ok(notes)
 }
 
+fn assumed_key_warning(id: &str) -> String {
+    format!(
+        "the target does not confirm that the adopted value is the key `{id}`, the account's only one; check that \
+         now, because the first rotation deletes that key"
+    )
+}
+
 enum LoginResult {
-    /// The user or key id that logged in, and the key's times and rights if the target issues the values.
-    Accepted(String, KeyTimes, Result<Option<KeyRights>, Fault>),
+    Accepted {
+        /// The user or key id that logged in.
+        username: String,
+        /// The times and rights are known only if the target issues the values.
+        times: KeyTimes,
+        rights: Result<Option<KeyRights>, Fault>,
+        /// Neither the target nor the test login shows that the value has this id.
+        is_assumed: bool,
+    },
     /// The target did not refuse a wrong password either, so the caller need not know the real one.
     AcceptedWithoutProof(String),
     /// The target refused the password for each of the credential's users.
@@ -145,20 +165,16 @@ async fn try_password(
         && find_target_kind(&target.provider)
             .is_ok_and(|kind| kind.capabilities(&target).origin == ValueOrigin::Issued);
     let mut principals: Vec<String> = put.strategy.usernames().into_iter().map(str::to_owned).collect();
-    let mut times = KeyTimes::default();
+    let (mut times, mut is_assumed) = (KeyTimes::default(), false);
     let deadline = if is_issued { deadline + KEY_ADOPTION_TIMEOUT - TIMEOUT } else { deadline };
     if is_issued {
         let login = Login::new(&adopt.username, password.clone());
         let probe_request = LoginProbeRequest { target: target.clone(), access: access.clone(), login };
         let tools = Arc::clone(&call.context.tools);
-        match workers::steps::find_adopted_key(
-            probe_request,
-            put.strategy.clone(),
-            tools,
-            KEY_ADOPTION_TIMEOUT,
-        )
-        .await
-        {
+        let strategy = put.strategy.clone();
+        let found = workers::steps::find_adopted_key(probe_request, strategy, tools, KEY_ADOPTION_TIMEOUT).await;
+        is_assumed = found.as_ref().is_ok_and(|it| it.is_assumed);
+        match found.map(|AdoptedKey { key, .. }| key) {
             // Storing the times, or an id that differs from the username, needs feature level 4.
             Ok(key) if state.level() >= Level::FOURTH => (times, principals) = (key.times(), vec![key.id]),
             Ok(key) if key.id == adopt.username => principals = vec![key.id],
@@ -180,15 +196,18 @@ async fn try_password(
         match probe.unwrap_or_else(|_| (Liveness::Unknown, "the target did not respond in time".to_owned())) {
             (Liveness::Live, _) if is_issued && state.keeps_evidence() => {
                 let remaining = deadline.saturating_duration_since(Instant::now());
-                let rights = workers::steps::read_rights(probe_request, tools, remaining).await;
-                return LoginResult::Accepted(username.clone(), times, rights);
+                let rights = workers::steps::read_rights(probe_request.clone(), tools, remaining).await;
+                // A login confirms the id only if it fails under another one.
+                let misnamed = LoginProbeRequest { login: Login::new(UNKNOWN_KEY, password), ..probe_request };
+                let is_assumed = is_assumed && !is_refused(call, misnamed, deadline).await;
+                return LoginResult::Accepted { username: username.clone(), times, rights, is_assumed };
             }
             (Liveness::Live, _) => {
                 let needs_proof = !is_issued && call.is_limited(state);
                 if needs_proof && !refuses_wrong_password(call, probe_request, deadline).await {
                     return LoginResult::AcceptedWithoutProof(username.clone());
                 }
-                return LoginResult::Accepted(username.clone(), times, Ok(None));
+                return LoginResult::Accepted { username: username.clone(), times, rights: Ok(None), is_assumed };
             }
             (Liveness::Refused | Liveness::Absent, reason) => refusals.push(reason),
             (Liveness::Unknown, reason) if is_issued => return LoginResult::Unmatched(reason),
@@ -201,6 +220,10 @@ async fn try_password(
 async fn refuses_wrong_password(call: &ApiCall, mut request: LoginProbeRequest, deadline: Instant) -> bool {
     let wrong = request.login.material.with_all_replaced(&Password::generate(&SecretPolicy::default()));
     request.login = Login::new(&request.login.principal, wrong);
+    is_refused(call, request, deadline).await
+}
+
+async fn is_refused(call: &ApiCall, request: LoginProbeRequest, deadline: Instant) -> bool {
     let probe = workers::try_login(request, Arc::clone(&call.context.tools), TIMEOUT);
     matches!(timeout_at(deadline, probe).await, Ok((Liveness::Refused, _)))
 }

@@ -287,7 +287,7 @@ async fn find_key_pair(
     };
     let (strategy, tools) =
         (Strategy::Overlapping { username: account.to_owned() }, Arc::clone(&scan.call.context.tools));
-    let key = workers::steps::find_adopted_key(request, strategy, tools, TIMEOUT).await.map_err(problem)?;
+    let key = workers::steps::find_adopted_key(request, strategy, tools, TIMEOUT).await.map_err(problem)?.key;
     Ok(Some(KeyPair { login: Login::new(key.id, material), field: variables.field }))
 }
 

@@ -119,7 +119,7 @@ async fn identify_login(
     let request = LoginProbeRequest { target, access, login: opened.login.clone() };
     let tools = Arc::clone(&scan.call.context.tools);
     let key =
-        workers::steps::find_adopted_key(request, strategy.clone(), tools, TIMEOUT).await.map_err(problem)?;
+        workers::steps::find_adopted_key(request, strategy.clone(), tools, TIMEOUT).await.map_err(problem)?.key;
     Ok(Login::new(key.id, opened.login.material.clone()))
 }
 

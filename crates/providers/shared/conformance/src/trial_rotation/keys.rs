@@ -39,8 +39,8 @@ impl TrialRotation<'_> {
         if self.origin()? == ValueOrigin::Issued {
             let request =
                 LoginProbeRequest { target: target.clone(), access: access.clone(), login: login.clone() };
-            let key = find_adopted_key(request, strategy.clone(), Arc::clone(tools), *step_timeout).await;
-            login.principal = key.map_err(CheckError::setup)?.id;
+            let found = find_adopted_key(request, strategy.clone(), Arc::clone(tools), *step_timeout).await;
+            login.principal = found.map_err(CheckError::setup)?.key.id;
         }
         self.rights = self.suite.provider(access.as_ref())?.inspector().describe_rights(&login).await?;
         Ok(login)
