@@ -30,12 +30,18 @@ use workers::steps::{RepairMode, StoreCheckReport};
 
 use super::notes::ChangeNotes;
 use super::{ApplySimulation, PlannedChange};
-use crate::{error::CallError, service::call::ApiCall, task};
+use crate::{
+    error::CallError,
+    service::call::ApiCall,
+    task::{
+        self,
+        written_secrets::{WrittenSecret, list_written_secrets},
+    },
+};
 
 /// Time limit for all stores together, because the caller waits for it.
 const TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_CONCURRENT_CHECKS: usize = 8;
-const ADDRESS_FIELDS: [&str; 4] = ["engine", "host", "port", "dbname"];
 
 /// Refuses keys that an older node of the cluster would not understand.
 pub(super) fn check_key_level(placement: &SecretPlacement, level: Level) -> Result<(), FieldError> {
@@ -86,6 +92,12 @@ pub(super) async fn check_stores(
     let changed: Vec<Option<&Credential>> = changed.collect();
     for credential in changed.iter().flatten() {
         check_full_key_names(after, credential)?;
+    }
+    for (_, command) in planned {
+        if let Command::PutStore(put) = command {
+            check_format_change([before, after], &put.name)
+                .inspect_err(|_| call.record_object("store", put.name.as_str()))?;
+        }
     }
     check_no_shared_secrets(call, [before, after], planned, &simulation.outcomes, &changed)?;
     for (credential, notes) in changed.iter().zip(&mut *notes) {
@@ -143,6 +155,31 @@ fn check_full_key_names(state: &State, credential: &Credential) -> Result<(), Fi
                 return Err(FieldError::new("keys", problem));
             }
             kind.check_path(key).map_err(|error| FieldError::new("keys", error))?;
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a change to `format: value` that would turn a credential's key into a secret outside its team's `paths`.
+fn check_format_change([before, after]: [&State; 2], name: &StoreName) -> Result<(), CallError> {
+    let (Some(old), Some(new)) = (before.stores().get(name), after.stores().get(name)) else { return Ok(()) };
+    let becomes_single_value = store::find_store_kind(&new.kind)
+        .is_ok_and(|kind| kind.holds_only_password(new) && !kind.holds_only_password(old));
+    if !becomes_single_value {
+        return Ok(());
+    }
+    for credential in after.credentials().values() {
+        let Some(identity) = after.identities().get(&credential.identity) else { continue };
+        let placements = credential.stores.iter().filter(|placement| placement.store == *name);
+        let mut keys =
+            placements.flat_map(|placement| store::key_paths(new, &placement.path, &placement.keys));
+        if let Some(key) = keys.find(|key| after.is_outside_team_paths(name, identity, key)) {
+            let problem = format!(
+                "store `{name}`: with `format: value`, credential `{}` would write the secret `{key}`, which is \
+                 outside its team's `paths`: rename that key, or add it to the `paths`",
+                credential.name
+            );
+            return Err(CallError::refused(Code::TakenByAnother, problem));
         }
     }
     Ok(())
@@ -221,64 +258,4 @@ fn check_no_shared_secrets(
         }
     }
     Ok(())
-}
-
-/// A secret that a credential writes: its `path`, or a key that the store keeps as a secret of its own.
-#[derive(Clone, Copy)]
-struct WrittenSecret<'a> {
-    credential: &'a Credential,
-    store: &'a StoreName,
-    path: &'a str,
-    is_key: bool,
-    /// The field or template that fills the secret, if it holds a single value.
-    source: &'a str,
-}
-
-impl WrittenSecret<'_> {
-    fn has_same_content(&self, other: &Self) -> bool {
-        let (one, two) = (self.credential, other.credential);
-        let is_same_address = ADDRESS_FIELDS.contains(&self.source)
-            && one.target == two.target
-            && one.settings.address == two.settings.address;
-        self.source == other.source && (one.name == two.name || is_same_address)
-    }
-
-    fn is_declared_in(&self, state: &State, location: &str) -> bool {
-        state.credentials().get(&self.credential.name).is_some_and(|credential| {
-            let secrets = list_written_secrets(state, credential);
-            secrets.iter().any(|(place, secret)| place == location && secret.source == self.source)
-        })
-    }
-
-    fn describe_conflict(&self, other: &Self) -> String {
-        let Self { store, path, .. } = self;
-        let (name, owner) = (&self.credential.name, &other.credential.name);
-        if self.store == other.store && (self.is_key || other.is_key) {
-            return format!(
-                "credential `{name}`: `{path}` in store `{store}` belongs to credential `{owner}`; each name under \
-                 `keys` is a secret of its own in this store, so choose another name"
-            );
-        }
-        format!(
-            "credential `{name}`: stores `{store}` and `{}` point to the same backend, where credential `{owner}` already uses the secret `{path}`",
-            other.store
-        )
-    }
-}
-
-/// Returns each secret with its location, which is equal for all stores that refer to it.
-fn list_written_secrets<'a>(state: &State, credential: &'a Credential) -> Vec<(String, WrittenSecret<'a>)> {
-    let mut secrets = Vec::new();
-    for SecretPlacement { store: name, path: own_path, keys } in &credential.stores {
-        let Some(declared) = state.stores().get(name) else { continue };
-        let Ok(kind) = store::find_store_kind(&declared.kind) else { continue };
-        for path in store::key_paths(declared, own_path, keys).into_iter().chain([own_path.as_str()]) {
-            let Some(location) = kind.secret_location(declared, path) else { continue };
-            let source = keys.get(path).map_or(PASSWORD, String::as_str);
-            let secret =
-                WrittenSecret { credential, store: name, path, is_key: path != own_path.as_str(), source };
-            secrets.push((format!("{} {location}", declared.kind), secret));
-        }
-    }
-    secrets
 }

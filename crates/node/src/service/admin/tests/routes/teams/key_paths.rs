@@ -38,7 +38,7 @@ async fn two_credentials_share_a_key_only_if_it_has_the_same_content() {
 }
 
 #[tokio::test]
-async fn a_key_that_is_already_shared_does_not_block_other_changes() {
+async fn a_key_that_is_already_shared_fails_the_check_but_does_not_block_other_changes() {
     use document::FromRequest as _;
 
     let estate = two_teams_with_ci_store().await;
@@ -49,6 +49,17 @@ async fn a_key_that_is_already_shared_does_not_block_other_changes() {
     }
     let store = v1::Store { access: strings(&[("token", "another-token")]), ..ci_store(&estate) };
     estate.apply("admin", vec![store.into(), in_ci("shop-b", "C_PW", &keys).into()]).await.unwrap();
+
+    let context = &estate.node.context;
+    let state = context.consensus.local();
+    for (name, other) in [("shop-a", "shop-b"), ("shop-b", "shop-a")] {
+        let credential = state.credentials().values().find(|it| it.name.as_str() == name).unwrap();
+        let publication = crate::task::build_publication(&state, &*context.keys, credential).unwrap();
+        let (tools, timeout) = (std::sync::Arc::clone(&context.tools), std::time::Duration::from_secs(20));
+        let report =
+            workers::check_stores(publication, tools, timeout, workers::steps::RepairMode::Never).await;
+        assert!(report.summary().contains(&format!("`{other}` writes `DB_USER` too")), "{report:?}");
+    }
 }
 
 #[tokio::test]
@@ -69,4 +80,16 @@ async fn a_key_with_slashes_must_be_the_path_of_a_secret() {
         let applied = estate.apply("admin", vec![store.into(), credential.into()]).await;
         assert_eq!(applied.is_ok(), is_accepted, "{format}, {key}: {applied:?}");
     }
+}
+
+#[tokio::test]
+async fn a_store_changes_to_single_values_only_if_the_keys_are_within_the_teams_paths() {
+    let estate = two_teams_with_ci_store().await;
+    let mut of_bundles = ci_store(&estate);
+    of_bundles.params.insert("format".into(), "bundle".into());
+    let foreign = in_ci("shop-a", "SHOP_PW", &[("BILLING_PW", "password")]);
+    estate.apply("admin", vec![of_bundles.into(), foreign.into()]).await.unwrap();
+    assert_refused(estate.apply("admin", vec![ci_store(&estate).into()]).await, "the secret `BILLING_PW`");
+    let own = in_ci("shop-a", "SHOP_PW", &[("SHOP_USER", "username")]);
+    estate.apply("admin", vec![ci_store(&estate).into(), own.into()]).await.unwrap();
 }
