@@ -89,6 +89,31 @@ pub async fn list_rights(
     Ok(rights)
 }
 
+/// Whether a right from [`list_rights`] lets its holder manage users, act as them, or change the schema `mysql`, which holds
+/// their passwords and privileges.
+pub fn is_administrative(right: &str) -> bool {
+    const PRIVILEGES: &str = "ALL PRIVILEGES,INSERT,UPDATE,DELETE,ALTER,DROP,\
+        CREATE USER,SUPER,FILE,ROLE_ADMIN,SET USER,SET_USER_ID,SET_ANY_DEFINER";
+    let Some((privilege, object)) = right.split_once(" on ") else { return false };
+    let without_columns = privilege.split(" (").next().unwrap_or(privilege);
+    let database = object.strip_prefix('`').and_then(|rest| rest.split_once("`."));
+    let includes_accounts = object.starts_with("*.*")
+        || database.is_some_and(|(pattern, _)| matches_like(pattern.as_bytes(), b"mysql"));
+    includes_accounts && PRIVILEGES.split(',').any(|name| name == without_columns)
+}
+
+/// The database of a grant is a `LIKE` pattern.
+fn matches_like(pattern: &[u8], name: &[u8]) -> bool {
+    match (pattern, name) {
+        ([], _) => name.is_empty(),
+        ([b'%', rest @ ..], _) => (0..=name.len()).any(|skipped| matches_like(rest, &name[skipped..])),
+        ([first, rest @ ..], [character, tail @ ..]) => {
+            (*first == b'_' || first.eq_ignore_ascii_case(character)) && matches_like(rest, tail)
+        }
+        (_, []) => false,
+    }
+}
+
 /// Returns the quoted roles that a line of `SHOW GRANTS` grants.
 fn parse_granted_roles(line: &str) -> Vec<String> {
     let list = line.strip_prefix("GRANT ").filter(|rest| rest.starts_with('`')).unwrap_or_default();
@@ -133,6 +158,27 @@ fn parse_rights(line: &str, account: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_user_who_can_write_to_the_accounts_is_an_administrator() {
+        for (grant, expected) in [
+            ("CREATE USER ON *.*", true),
+            ("SELECT, UPDATE ON *.*", true),
+            ("ALL PRIVILEGES ON `mysql`.*", true),
+            ("INSERT ON `mysql`.`global_priv`", true),
+            ("UPDATE (`Host`, `User`) ON `mysql`.`user`", true),
+            ("INSERT ON `%`.*", true),
+            ("INSERT ON `m_s%`.*", true),
+            ("SELECT, PROCESS ON *.*", false),
+            ("SELECT ON `mysql`.`time_zone`", false),
+            ("ALL PRIVILEGES ON `mysql_shop`.*", false),
+            ("ALL PRIVILEGES ON `%_test`.*", false),
+            ("INSERT ON `shop`.`mysql`", false),
+        ] {
+            let rights = parse_rights(&format!("GRANT {grant} TO `u`@`%`"), "`u`@`%`");
+            assert_eq!(rights.iter().any(|right| is_administrative(right)), expected, "{grant}");
+        }
+    }
 
     #[test]
     fn grants_are_read_right_by_right_and_without_the_password() {

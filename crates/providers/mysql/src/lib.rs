@@ -78,8 +78,8 @@ impl TargetKind for MySql {
         RightsComparison::OfUsers("accounts, privileges and roles")
     }
 
-    fn administrative_rights(&self) -> &'static [&'static str] {
-        &["ALL PRIVILEGES on *.*", "CREATE USER on *.*", "SUPER on *.*"]
+    fn administrative_rights(&self) -> Option<fn(&str) -> bool> {
+        Some(inspection::is_administrative)
     }
 
     fn documentation(&self) -> KindDocs {

@@ -86,14 +86,15 @@ impl TargetKind for Postgres {
         )
     }
 
-    fn administrative_rights(&self) -> &'static [&'static str] {
-        &[
+    fn administrative_rights(&self) -> Option<fn(&str) -> bool> {
+        const PREFIXES: [&str; 5] = [
             "SUPERUSER",
             "CREATEROLE",
             "role pg_execute_server_program",
             "role pg_read_server_files",
             "role pg_write_server_files",
-        ]
+        ];
+        Some(|right| PREFIXES.iter().any(|prefix| right.starts_with(*prefix)))
     }
 
     fn documentation(&self) -> KindDocs {

@@ -48,8 +48,8 @@ impl TargetKind for RabbitMq {
         )
     }
 
-    fn administrative_rights(&self) -> &'static [&'static str] {
-        &["tag administrator"]
+    fn administrative_rights(&self) -> Option<fn(&str) -> bool> {
+        Some(|right| right.starts_with("tag administrator"))
     }
 
     fn documentation(&self) -> KindDocs {

@@ -32,10 +32,9 @@ pub(super) async fn check_matched_users(
 ) -> Result<(), CallError> {
     for (name, users) in find_matched_users(call, [before, after], planned) {
         let Some(target) = after.targets().get(name) else { continue };
-        let administrative = kind_of(target).map(|kind| kind.administrative_rights()).unwrap_or_default();
-        if administrative.is_empty() {
+        let Ok(Some(is_administrative)) = kind_of(target).map(|kind| kind.administrative_rights()) else {
             continue;
-        }
+        };
         let access = target_access(after, &*call.context.keys, target)
             .map_err(|error| CallError::Keys(error.to_string_with_causes()))?;
         let names = users.iter().map(|user| user.name.to_owned()).collect();
@@ -45,7 +44,7 @@ pub(super) async fn check_matched_users(
             let message = match &rights {
                 Ok(rights) => {
                     let mut held = rights.get(user.name).into_iter().flatten();
-                    let found = held.find(|right| administrative.iter().any(|it| right.starts_with(*it)));
+                    let found = held.find(|right| is_administrative(right.as_str()));
                     let Some(right) = found else { continue };
                     format!("`{}` has the right {right}; {}", user.name, user.reason)
                 }

@@ -276,10 +276,10 @@ pub trait TargetKind: Send + Sync {
         None
     }
 
-    /// How the rights begin, in [`crate::Inspector::list_rights`], with which a user can take over other users. A team's
+    /// Recognizes the rights, in [`crate::Inspector::list_rights`], with which a user can take over other users. A team's
     /// pattern does not cover a user that has one.
-    fn administrative_rights(&self) -> &'static [&'static str] {
-        &[]
+    fn administrative_rights(&self) -> Option<fn(&str) -> bool> {
+        None
     }
 
     /// Whether failed logins may lock the administrative user. The default takes a kind that lists sessions for a database,
