@@ -76,7 +76,7 @@ pub(super) async fn step(
         })),
         Step::Verify => grant_proof::verify(grant, login, provider, None).await,
         Step::Retire => provider.retire(&request).await.map(done),
-        Step::Sever => sever(task, grant, &request, provider).await,
+        Step::Sever => disable_again_and_sever(task, grant, &request, provider).await,
         Step::ProveRefused => grant_proof::prove_refused(task, grant, tools, login, provider).await,
         Step::Remove => match provider.temporary_users().remove_user(&login.principal, &grant.role).await {
             Err(fault) if grant.may_keep_user && is_final(&fault, task.failures) => {
@@ -88,6 +88,22 @@ pub(super) async fn step(
     }
 }
 
+/// While the step waits for a place, a replica that missed the retirement may have become the primary. A failure to disable
+/// the login there must not keep sessions open. It is reported for as long as the step fails, and then the proof takes over.
+async fn disable_again_and_sever(
+    task: &StepTask,
+    grant: &GrantContext,
+    request: &RetireRequest<'_>,
+    provider: &dyn Provider,
+) -> Result<StepOutcome, Fault> {
+    let failure = if task.failures > 0 { provider.retire(request).await.err() } else { None };
+    match (sever(task, grant, request, provider).await, failure) {
+        (Err(fault), Some(failure)) => Err(fault
+            .with_context(&format!("failed to disable the login again, so it may still work ({failure})"))),
+        (outcome, _) => outcome,
+    }
+}
+
 /// Closes sessions wherever possible. Fails if a place was unreachable, so that the step is retried. The comparison does not
 /// wait for such a place, because a changed password must not stay in use while a replica is down.
 async fn sever(
@@ -96,13 +112,6 @@ async fn sever(
     request: &RetireRequest<'_>,
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
-    // While this step waits for a place, a replica that missed the retirement may have become the primary. A failure here
-    // must not keep sessions open, and the proof still finds a login that works.
-    if task.failures > 0
-        && let Err(fault) = provider.retire(request).await
-    {
-        tracing::warn!(grant = %grant.id, %fault, "failed to disable the temporary login again");
-    }
     let closed = provider.sever(request).await?;
     let note = describe_closed_sessions(&closed);
     match grant_comparison::compare(grant, request.login, provider, closed.count).await {

@@ -100,12 +100,17 @@ async fn an_ended_lease_is_disabled_at_a_promoted_standby_that_missed_its_end() 
     stage.postgres.stop().await;
     standby.start_existing().await;
     standby.promote().await;
+    let retry = StepTask { failures: 1, ..stage.task(Step::Sever, StepSubject::Grant(lease.clone())) };
+    let superuser = standby.admin().await;
+    superuser.batch_execute("ALTER ROLE revolve NOCREATEROLE").await.unwrap();
+    let refused = perform(&retry).await;
+    assert!(refused.to_string().contains("failed to disable the login again"), "{refused}");
+    superuser.batch_execute("ALTER ROLE revolve CREATEROLE").await.unwrap();
     let session = standby.client(&login.principal, login.password(), "postgres").await.unwrap();
 
     // The failover can happen during either of the steps that wait for every server.
     let proof = stage.perform_grant_step(Step::ProveRefused, &lease).await;
     assert!(matches!(proof, StepOutcome::StillLive { .. }), "{proof}");
-    let retry = StepTask { failures: 1, ..stage.task(Step::Sever, StepSubject::Grant(lease.clone())) };
     assert_eq!(failure_class(&perform(&retry).await), FailureClass::Unreachable);
     assert!(!is_session_alive(&session).await);
     assert!(standby.try_login(&login.principal, login.password()).await.is_err());
