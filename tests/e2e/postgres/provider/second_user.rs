@@ -226,6 +226,15 @@ async fn assert_rules_without_a_password_limit_the_proof(
     assert!(unread.contains(claim) && unread.contains("pg_hba_file_rules"), "{unread}");
     let grant = "GRANT SELECT ON pg_hba_file_rules TO revolve; GRANT EXECUTE ON FUNCTION pg_hba_file_rules TO revolve";
     stage.sql("postgres", grant).await;
+    let undated = prove().await;
+    assert!(undated.contains(claim) && undated.contains("pg_stat_file"), "{undated}");
+    let grant =
+        "GRANT pg_read_all_settings TO revolve; GRANT EXECUTE ON FUNCTION pg_stat_file(text) TO revolve";
+    stage.sql("postgres", grant).await;
+    let file = std::fs::File::open(stage.postgres.folder().join("data/pg_hba.conf")).unwrap();
+    file.set_modified(std::time::SystemTime::now() + WITHIN).unwrap();
+    let unloaded = prove().await;
+    assert!(unloaded.contains(claim) && unloaded.contains("has not loaded"), "{unloaded}");
     stage.prepend_hba_rule("host template1 app 127.0.0.1/32 trust").await;
     let proven = prove().await;
     assert!(!proven.contains("except"), "{proven}");

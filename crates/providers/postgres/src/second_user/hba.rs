@@ -6,7 +6,12 @@ use provider_sdk::{Fault, PreflightIssue, Probe};
 use types::observation::FailureClass;
 
 use super::{UserPair, UserSwitch};
-use crate::{admin_session::AdminSession, catalog::query, random_login};
+use crate::{
+    admin_session::AdminSession,
+    catalog::query,
+    passwordless::{HBA_NOT_LOADED, is_hba_loaded},
+    random_login,
+};
 
 const RELOAD: &str = "SELECT pg_reload_conf()";
 
@@ -54,6 +59,9 @@ pub async fn check(
     let rules = read_rules(pair.session(), switch).await?;
     if rules.is_empty() {
         return Ok(issues);
+    }
+    if is_hba_loaded(pair.session()).await? == Some(false) {
+        issues.push(PreflightIssue::notice(HBA_NOT_LOADED.to_owned()).with_fix(RELOAD));
     }
     let is_lost =
         |client: &HbaClient| !reported.contains(&client.database.as_str()) && is_locked_out(&rules, client);
