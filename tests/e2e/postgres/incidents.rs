@@ -168,6 +168,26 @@ fn list_incidents() -> Vec<Incident> {
             ..Incident::default()
         },
         Incident {
+            name: "share a table with row security",
+            statements: "CREATE TABLE salaries (id int); ALTER TABLE salaries ENABLE ROW LEVEL SECURITY; \
+                GRANT SELECT ON salaries TO clerk",
+            leftovers: &["`clerk` has new or changed privileges"],
+            ..Incident::default()
+        },
+        Incident {
+            name: "write a policy for another login",
+            statements: "CREATE POLICY wide ON salaries TO clerk USING (true)",
+            leftovers: &["policy wide on table public.salaries"],
+            ..Incident::default()
+        },
+        Incident {
+            name: "disable row security for another login",
+            statements: "ALTER TABLE salaries DISABLE ROW LEVEL SECURITY",
+            leftovers: &["row security of table public.salaries in database `shop` is now disabled"],
+            cleanup: &["DROP TABLE salaries"],
+            ..Incident::default()
+        },
+        Incident {
             name: "write a policy for a table that a report reads",
             statements: "CREATE POLICY mine ON orders TO CURRENT_USER USING (true)",
             ends_during_report: true,

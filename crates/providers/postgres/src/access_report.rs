@@ -231,7 +231,8 @@ async fn read_server_facts(client: &AdminSession, request: &AccessQuery) -> Resu
 
 /// Reads who holds the privileges that the role can grant, except those that its default privileges give anyway. The
 /// final report also lists the objects that were written since the start. A role without members counts as a
-/// beneficiary itself, because another grant or lease may hand it out.
+/// beneficiary itself, because another grant or lease may hand it out. A policy, or disabled row security, benefits the
+/// logins that may use the table and cannot become its owner.
 async fn read_database_facts(client: &AdminSession, request: &AccessQuery) -> Result<Vec<AccessFact>, Fault> {
     let (prefix, anyone) = (escape_literal(TEMPORARY_PREFIX), escape_literal(ANYONE));
     let text = format!(
@@ -256,6 +257,8 @@ async fn read_database_facts(client: &AdminSession, request: &AccessQuery) -> Re
             WHERE object.oid >= 16384 OR acl IS NOT NULL AND class <> 'pg_class'::regclass), \
         person AS MATERIALIZED (SELECT oid, rolname::text FROM pg_roles \
             WHERE rolcanlogin AND NOT rolsuper AND rolname <> current_user AND NOT starts_with(rolname, {prefix})), \
+        table_user AS NOT MATERIALIZED (SELECT it.oid AS table_id, person.oid AS login, rolname FROM pg_class AS it, person \
+            WHERE has_any_column_privilege(person.oid, it.oid, 'SELECT, INSERT, UPDATE') AND NOT pg_has_role(person.oid, it.relowner, 'MEMBER')), \
         privilege AS (SELECT grantee, class, oid, part, string_agg(DISTINCT privilege_type, ' ') AS actions, \
                 bool_or(is_written OR is_temporary) AS is_recent \
             FROM described, aclexplode(acl) AS item WHERE grantor IN (SELECT oid FROM reach) AND grantee NOT IN (SELECT oid FROM reach) \
@@ -278,7 +281,8 @@ async fn read_database_facts(client: &AdminSession, request: &AccessQuery) -> Re
         UNION ALL SELECT concat_ws(' ', 'row security', current_database(), oid, relrowsecurity, relforcerowsecurity), \
             format('row security of %s in database `%s` is now %s', pg_describe_object(tableoid, oid, 0), current_database(), \
                 CASE WHEN NOT relrowsecurity THEN 'disabled' WHEN relforcerowsecurity THEN 'forced' ELSE 'enabled, except for the owner' END), \
-            '', '{{}}' FROM pg_class WHERE relowner IN (SELECT oid FROM reach) AND (relrowsecurity OR oid IN (SELECT polrelid FROM pg_policy)) \
+            'enable it unless that is wanted', ARRAY(SELECT rolname FROM table_user WHERE table_id = pg_class.oid AND NOT pg_class.relrowsecurity) \
+            FROM pg_class WHERE relowner IN (SELECT oid FROM reach) AND (relrowsecurity OR oid IN (SELECT polrelid FROM pg_policy)) \
         UNION ALL SELECT NULL, format('%s in database `%s` runs with the privileges of `%s`', pg_describe_object(class, oid, 0), \
                 current_database(), CASE WHEN is_temporary THEN $1::text ELSE owner::regrole::text END), \
             format('review it, and unless it is wanted, drop it or revoke `EXECUTE ON ROUTINE %s` from its callers', oid::regprocedure), \
@@ -287,7 +291,10 @@ async fn read_database_facts(client: &AdminSession, request: &AccessQuery) -> Re
             FROM described WHERE is_definer AND (is_temporary OR is_owned AND is_written) \
         UNION ALL SELECT NULL, format('%s in database `%s` was %s', pg_describe_object(class, oid, 0), current_database(), \
                 CASE WHEN is_temporary THEN 'created' ELSE 'created or changed' END), \
-            '', '{{}}' FROM described WHERE NOT is_definer AND (is_temporary OR is_written AND (is_owned OR $4 AND class = 'pg_trigger'::regclass))"
+            'review the policy, and drop it unless it is wanted', ARRAY(SELECT rolname FROM pg_policy AS it JOIN table_user ON table_id = polrelid \
+                WHERE described.class = 'pg_policy'::regclass AND it.oid = described.oid \
+                    AND EXISTS (SELECT FROM unnest(polroles) AS member_of WHERE member_of = 0 OR pg_has_role(login, member_of, 'MEMBER'))) \
+            FROM described WHERE NOT is_definer AND (is_temporary OR is_written AND (is_owned OR $4 AND class = 'pg_trigger'::regclass))"
     );
     let since = request.since.and_then(|marker| i64::try_from(marker).ok());
     let rows =
