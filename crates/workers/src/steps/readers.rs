@@ -46,7 +46,7 @@ async fn run_checks(
     // Both wait for a server that hangs, so they run together.
     let (kept, lost_rights) = join(
         Box::pin(survivor::confirm(task, rotation, tools, provider)),
-        Box::pin(rights::find_lost_rights(rotation, provider)),
+        Box::pin(rights::find_lost_rights(&task.target, rotation, provider)),
     )
     .await;
     if kept.is_some() {

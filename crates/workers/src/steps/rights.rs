@@ -21,7 +21,7 @@ use provider_sdk::{
 use super::{StepTools, rotation::candidate, survivor};
 use crate::{
     deadline::respond_within,
-    remote::none_if_unknown,
+    remote::{is_unknown_call, none_if_unknown},
     task::{LoginProbeRequest, OpenedVersion, RotationContext, StepTask, TargetCheck},
     thread_pool,
 };
@@ -37,7 +37,7 @@ pub async fn read_rights(
     }
     thread_pool::run(request.secrets(), async move {
         let provider = tools.provider(&request.target, request.access.as_ref())?;
-        respond_within(within, describe(&request.login, &*provider)).await?
+        none_if_unknown(respond_within(within, describe(&request.login, &*provider)).await?)
     })
     .await?
 }
@@ -63,7 +63,9 @@ pub(super) async fn read_inherited_rights(
     provider: &dyn Provider,
 ) -> Result<Option<KeyRights>, Fault> {
     let live = match current {
-        Some(login) if comparison_at(target).is_described() => describe(login, provider).await?,
+        Some(login) if comparison_at(target).is_described() => {
+            none_if_unknown(describe(login, provider).await)?
+        }
         Some(_) | None => None,
     };
     Ok(live.or_else(|| recorded.cloned()))
@@ -119,12 +121,22 @@ pub(super) async fn compare_with_predecessor(
 
 /// Lists what the old login may do and the new one may not, at a target that compares them itself.
 pub(super) async fn find_lost_rights(
+    target: &Target,
     rotation: &RotationContext,
     provider: &dyn Provider,
 ) -> Result<Vec<String>, Fault> {
     let Some((old, new)) = versions_to_compare(rotation) else { return Ok(Vec::new()) };
     let lost = provider.inspector().find_lost_rights(&rotation.strategy, &old.login, &new.login).await;
-    none_if_unknown(lost.map(Some)).map(Option::unwrap_or_default).map_err(|fault| {
+    let is_compared = match comparison_at(target) {
+        RightsComparison::OfUsers(_) => old.login.principal != new.login.principal,
+        RightsComparison::Described(_) => !target.profile().is_certificate,
+        RightsComparison::Unknown | RightsComparison::OfAccount | RightsComparison::Equal => false,
+    };
+    // An older worker may be unable to compare, which matters only if a current one would do so.
+    if !is_compared && lost.as_ref().is_err_and(is_unknown_call) {
+        return Ok(Vec::new());
+    }
+    lost.map_err(|fault| {
         fault.with_context(
             "the old login is kept, because its rights could not be compared with the new one's",
         )
@@ -315,9 +327,9 @@ async fn describe_new(login: &Login, provider: &dyn Provider) -> Result<Option<K
     }
 }
 
-/// Reads the rights of a value. Returns `None` if the target does not show them, or the worker is too old.
+/// Reads the rights of a value. Returns `None` if the target does not show them.
 async fn describe(login: &Login, provider: &dyn Provider) -> Result<Option<KeyRights>, Fault> {
-    let described = none_if_unknown(provider.inspector().describe_rights(login).await);
+    let described = provider.inspector().describe_rights(login).await;
     described
         .map_err(|fault| fault.with_context(&format!("failed to read the rights of `{}`", login.principal)))
 }

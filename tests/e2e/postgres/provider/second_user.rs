@@ -1,14 +1,21 @@
 //! The second of two alternating users must have the same privileges as the first, and the SQL in each message fixes the gap.
 
+use std::sync::Arc;
+
 use harness::{Postgres, eventually, stage::WITHIN, surroundings::other_postgres};
 use model::{
+    name::NetworkName,
     process::attempt::{FailureClass, Step},
     resource::credential::Strategy,
 };
-use provider_sdk::{IssueSeverity, PreflightIssue};
-use workers::task::{OpenedVersion, RotationContext, SurvivorDoubt};
+use provider_sdk::{Fault, IssueSeverity, PreflightIssue};
+use workers::{
+    RealTools,
+    remote::{Payload, Relay, RemoteTools, handle_call},
+    task::{OpenedVersion, RotationContext, StepSubject, SurvivorDoubt},
+};
 
-use super::stage::{ProviderFixture, expect_success, failure_class};
+use super::stage::{ProviderFixture, STEP_TIMEOUT, expect_success, failure_class};
 
 /// Statements that an application runs when it owns its schema.
 const MIGRATE: &str = "ALTER TABLE invoices ADD COLUMN extra int; ALTER TABLE invoices DROP COLUMN extra; \
@@ -368,6 +375,32 @@ async fn the_old_user_stays_while_it_has_a_right_that_the_new_one_lacks() {
     // A right that only the new user has takes no application down.
     stage.sql("postgres", "ALTER ROLE owner_b CONNECTION LIMIT -1; GRANT pg_monitor TO owner_b").await;
     expect_success(&stage.perform(Step::Retire, &retirement).await);
+}
+
+#[tokio::test]
+async fn the_old_user_stays_while_its_worker_is_too_old_to_compare_rights() {
+    struct OlderWorker;
+
+    #[async_trait::async_trait]
+    impl Relay for OlderWorker {
+        async fn call(&self, _: &NetworkName, call: Payload, _: bool) -> Result<Payload, Fault> {
+            let call = String::from_utf8(call.into()).unwrap().replace("LostRights", "Unknown");
+            Ok(handle_call(&call.into_bytes().into(), &RealTools::default()).await)
+        }
+    }
+
+    let stage = ProviderFixture::new().await;
+    let run = stage.alternating_rotation();
+    let first = stage.publish_version(&run, None, 1).await;
+    let second = stage.publish_version(&run, Some(&first), 2).await;
+    let mut retirement = RotationContext { retiring: vec![first.clone()], survivor: Some(second), ..run };
+    retirement.proof.must_confirm_survivor = true;
+    let mut task = stage.task(Step::Retire, StepSubject::Rotation(retirement));
+    task.target.network = Some("dmz".parse().unwrap());
+    let tools = RemoteTools { local: Arc::new(RealTools::default()), relay: Arc::new(OlderWorker) };
+    let outcome = workers::perform_step(task, Arc::new(tools), STEP_TIMEOUT).await;
+    assert!(outcome.to_string().contains("run the same version as the nodes"), "{outcome}");
+    assert!(stage.postgres.try_login(&first.login.principal, first.login.password()).await.is_ok());
 }
 
 mod suite_topologies {
