@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	pollWait         = 10 * time.Second
+	pollWait         = 5 * time.Second
 	warnInterval     = 30 * time.Second
 	maxDetailBytes   = 1024
 	maxInstanceBytes = 253
@@ -69,7 +69,9 @@ func (f *feed) fetch(ctx context.Context, wait time.Duration) ([]Update, error) 
 		}
 		return []Update{snapshot}, nil
 	}
-	request.Path, request.Timeout = "/v1/feed", wait+f.client.options.Timeout
+	// By default, a node that hangs costs a poll no more time than any other request.
+	timeout := f.client.options.Timeout
+	request.Path, request.Timeout = "/v1/feed", max(timeout, wait+timeout/2)
 	request.Query = url.Values{"after": {fmt.Sprint(f.Revision)}, "wait": {wait.String()}, "limit": {"500"}}
 	var page feedPage
 	started := time.Now()

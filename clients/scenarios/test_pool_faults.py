@@ -1,10 +1,12 @@
 """The pool helpers, when something goes wrong during a rotation."""
 
+import select
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 from application import Service
 from proxy import problem
-from servers import BLOCKED_ORDER, eventually
+from servers import BLOCKED_ORDER, TIMEOUT_S, eventually
 
 
 def test_a_long_query_does_not_delay_a_revocation(app, service, postgres):
@@ -80,6 +82,24 @@ def test_a_restart_during_a_halt_does_not_end_the_old_login(app, service, postgr
     postgres.sql(f"ALTER ROLE {new_user} CONNECTION LIMIT -1")
     app.wait_for_stage(rotation, "settled")
     assert eventually(service.query) == new_user
+
+
+def test_a_hung_node_costs_a_pool_one_timeout(app, service):
+    def hang_at_first_node(request):
+        if request.node != hung_node:
+            return app.proxy.forward(request)
+        started = time.monotonic()
+        # The connection becomes readable when the client gives up.
+        select.select([request.connection], [], [], TIMEOUT_S)
+        waits.append(time.monotonic() - started)
+        return None
+
+    user, waits, hung_node = service.query(), [], app.proxy.requests[-1].node
+    app.proxy.handle = hang_at_first_node
+    app.wait_for_stage(app.start_rotation(), "settled")
+    assert service.query() == app.login()["username"] != user
+    # A timeout takes 10 seconds.
+    assert 0 < sum(waits) < 18, waits
 
 
 def test_a_pool_catches_up_from_a_snapshot(app, service):

@@ -187,7 +187,9 @@ export class Client {
 
   /** Reads the logins of `credentials`, and keeps them current for connection pools. */
   watch(credentials: readonly string[], options: WatchOptions = {}): Promise<Watcher> {
-    return Watcher.start(this, this.#transport.clone(), credentials, options);
+    // One transport serves both, so that a login is not requested from a node that the feed has found unresponsive.
+    const client = new Client(this.#transport.options);
+    return Watcher.start(client, client.#transport, credentials, options);
   }
 
   /** Caches this consumer's revocations in memory, so that requests can be checked without a network call. */

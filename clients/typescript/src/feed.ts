@@ -2,11 +2,11 @@ import type { Checkpoints } from "./checkpoints.js";
 import { describe, RevolveError } from "./error.js";
 import { KEY_RING_HEADERS } from "./key-ring.js";
 import type { Place } from "./place.js";
-import { Backoff, type Document, REQUEST_TIMEOUT_MS, type Request, sleep, TLS, type Transport } from "./transport.js";
+import { Backoff, type Document, type Request, sleep, TLS, type Transport } from "./transport.js";
 import type { Event, Snapshot, Update } from "./update.js";
 
-/** The maximum time that a server holds a long poll open. */
-export const POLL_SECONDS = 10;
+/** The maximum time that a server holds a long poll open. It leaves half of a request's timeout for the response. */
+export const POLL_SECONDS = 5;
 /** The maximum number of events in one response. */
 const PAGE_SIZE = 500;
 /** How long acknowledgements are batched while more events are pending. */
@@ -259,10 +259,7 @@ export class Feed {
     const seconds = skipsLongPoll || !wait ? 0 : this.#pollSeconds;
     const query = { after: `${this.#fetchedRevision}`, wait: `${seconds}s`, limit: `${PAGE_SIZE}` };
     const sentAt = performance.now();
-    const timeoutMs = seconds * 1_000 + REQUEST_TIMEOUT_MS;
-    const response = await this.#verifyCheckpoint(
-      await this.#send({ method: "GET", path: "/v1/feed", query, timeoutMs }),
-    );
+    const response = await this.#verifyCheckpoint(await this.#send({ method: "GET", path: "/v1/feed", query }));
     if (response instanceof RevolveError && response.code !== "history_gone") {
       this.#retryOrThrow(response);
       return;

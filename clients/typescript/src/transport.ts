@@ -85,9 +85,13 @@ export class Transport {
     this.#fetch = options.fetch ?? ((url, init) => fetch(url, init));
   }
 
+  get options(): ClientOptions {
+    return { addr: this.servers, token: this.#token, fetch: this.#fetch };
+  }
+
   /** Returns a transport for the same servers that fails over independently of this one. */
   clone(): Transport {
-    return new Transport({ addr: this.servers, token: this.#token, fetch: this.#fetch });
+    return new Transport(this.options);
   }
 
   /** Switches to the next server for subsequent requests. */

@@ -23,13 +23,13 @@ from ._checkpoint import Checkpoints
 from ._error import RevolveError, describe
 from ._key_ring import KEY_RING_HEADERS
 from ._place import Place
-from ._steps import REQUEST_TIMEOUT, TLS, Backoff, BlockingCall, Document, Request, Servers, Steps, send
+from ._steps import TLS, Backoff, BlockingCall, Document, Request, Servers, Steps, send
 from ._update import Event, Snapshot, Update, parse_timestamp
 
 logger = logging.getLogger("revolve_client")
 
-POLL_SECONDS = 10
-"""Maximum time for which a long poll waits for an event."""
+POLL_SECONDS = 5
+"""Maximum time for which a long poll waits for an event. It leaves half of `REQUEST_TIMEOUT` for the response."""
 PAGE_EVENTS = 500
 """Maximum number of events per response."""
 HANDLER_BACKOFF = (1.0, 60.0)
@@ -239,7 +239,7 @@ class Feed:
         seconds = 0 if skips_wait else self._poll_seconds
         query = {"after": str(self._fetched), "wait": f"{seconds}s", "limit": str(PAGE_EVENTS)}
         requested_at = time.monotonic()
-        response = yield from send(self._request("GET", "/v1/feed", query, timeout=seconds + REQUEST_TIMEOUT))
+        response = yield from send(self._request("GET", "/v1/feed", query))
         if not isinstance(response, RevolveError):
             response = yield from self._verify_checkpoint(response)
         if isinstance(response, RevolveError) and response.code != "history_gone":
@@ -373,7 +373,6 @@ class Feed:
         query: dict[str, str] | None = None,
         *,
         body: object = None,
-        timeout: float = REQUEST_TIMEOUT,
     ) -> Request:
         delay, self._delay = self._delay, 0.0
         name = self._instance or ""
@@ -385,7 +384,6 @@ class Feed:
             query={**(query or {}), **self._consumer_query},
             headers=({"revolve-instance": name} if is_named else {}) | self._headers,
             body=body,
-            timeout=timeout,
             delay=delay,
         )
 

@@ -41,7 +41,6 @@ class Request:
     query: Mapping[str, str] = field(default_factory=dict)
     headers: Mapping[str, str] = field(default_factory=dict)
     body: object = field(default=None, repr=False)
-    timeout: float = REQUEST_TIMEOUT
     delay: float = 0.0
     """Seconds to wait before it is sent."""
 

@@ -12,7 +12,7 @@ import httpx
 
 from ._error import RevolveError
 from ._options import Options
-from ._steps import OUTCOME_UNKNOWN, TLS, UNREACHABLE, BlockingCall, Request, Response, Steps
+from ._steps import OUTCOME_UNKNOWN, REQUEST_TIMEOUT, TLS, UNREACHABLE, BlockingCall, Request, Response, Steps
 
 CONNECT_TIMEOUT = 3.0
 """Timeout for connecting to one server, in seconds."""
@@ -118,7 +118,7 @@ def _arguments(request: Request, options: Options) -> dict[str, Any]:
         "params": request.query,
         "headers": {**request.headers, **options.authorization()},
         "json": request.body,
-        "timeout": httpx.Timeout(request.timeout, connect=CONNECT_TIMEOUT),
+        "timeout": httpx.Timeout(REQUEST_TIMEOUT, connect=CONNECT_TIMEOUT),
     }
 
 

@@ -198,7 +198,8 @@ class Watcher:
                 await asyncio.sleep(self._backoff.next_delay())
 
     async def _follow(self) -> None:
-        servers, run = Servers(self._options.addresses), self._transport.run
+        # The servers are shared, so that a login is not requested from a node that the feed has found unresponsive.
+        servers, run = self._calls.servers, self._transport.run
         headers = {"revolve-instance-credentials": ",".join(self._logins)}
         feed = Feed(servers, {"instance": self._instance}, needs_snapshot=True, headers=headers)
         while True:

@@ -16,7 +16,7 @@ import revolve.client.Transport.Request;
 
 /** Fetches a consumer's updates in order, and sends their receipts. For use by one thread. */
 final class Feed {
-    static final int POLL_SECONDS = 10;
+    static final int POLL_SECONDS = 5;
     private static final int PAGE_SIZE = 500;
     private static final int MAX_STALE_PAGES = 3;
     private static final int MAX_DETAIL_CHARS = 300;

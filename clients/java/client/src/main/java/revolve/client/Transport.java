@@ -183,11 +183,13 @@ final class Transport {
             message.header("content-type", "application/json");
             message.POST(BodyPublishers.ofString(Json.GSON.toJson(request.body())));
         }
+        // By default, a node that hangs costs a poll no more time than any other request.
+        long timeoutMs = Math.max(timeout.toMillis(), request.waitSeconds() * 1000L + timeout.toMillis() / 2);
         // HttpRequest's own timeout does not cover the response's body.
         var pending = clients.current().sendAsync(message.build(), BodyHandlers.ofString());
         HttpResponse<String> response;
         try {
-            response = pending.get(timeout.plusSeconds(request.waitSeconds()).toMillis(), TimeUnit.MILLISECONDS);
+            response = pending.get(timeoutMs, TimeUnit.MILLISECONDS);
         } catch (ExecutionException | TimeoutException error) {
             throw connectionError(node, request, Objects.requireNonNullElse(error.getCause(), error));
         } finally {
