@@ -40,7 +40,7 @@ pub use problem::refusal_response;
 use serde::Deserialize;
 pub use template::{HeaderTemplates, check_template};
 use tokio::net::TcpListener;
-pub use upstream::check_url;
+pub use upstream::{POOL_IDLE_TIMEOUT, check_url};
 
 use crate::session::{ListenerConfig, ListenerHandle};
 

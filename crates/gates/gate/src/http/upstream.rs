@@ -21,8 +21,9 @@ use crate::{
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Shorter than the idle timeout of common servers, so that a request rarely picks a connection that is closing.
-const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(4);
+/// Servers close an idle connection after a second at the earliest. A request that is sent at that moment fails, and cannot
+/// be repeated, because the server may have acted on it.
+pub const POOL_IDLE_TIMEOUT: Duration = Duration::from_millis(750);
 const MAX_IDLE_CONNECTIONS: usize = 64;
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
@@ -125,7 +126,35 @@ impl HttpUpstream {
 
 #[cfg(test)]
 mod tests {
+    use http_body_util::{BodyExt as _, Empty};
+    use tokio::{
+        io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
+        net::TcpListener,
+    };
+
     use super::*;
+
+    #[tokio::test]
+    async fn a_connection_that_was_idle_for_a_second_is_not_reused() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let settings = serde_json::json!({"upstream": format!("http://{}", listener.local_addr().unwrap())});
+        let upstream = HttpUpstream::new(&serde_json::from_value(settings).unwrap()).unwrap();
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let mut lines = BufReader::new(stream).lines();
+                while lines.next_line().await.unwrap().is_some_and(|line| !line.is_empty()) {}
+                lines.get_mut().write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+                // The connection closes just as its second request arrives.
+                drop(lines.next_line().await);
+            }
+        });
+        for pause in [Duration::ZERO, Duration::from_secs(1)] {
+            tokio::time::sleep(pause).await;
+            let body: HttpBody = Empty::new().map_err(|never| match never {}).boxed_unsync();
+            let request = Request::post(upstream.url.clone()).body(body).unwrap();
+            assert_eq!(upstream.send(request).await.unwrap().status(), 204);
+        }
+    }
 
     #[test]
     fn a_remote_upstream_needs_tls_unless_plaintext_is_allowed() {

@@ -22,8 +22,6 @@ use crate::{
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Shorter than the idle timeout of common servers, so that a call rarely picks a connection that is closing.
-const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
@@ -187,7 +185,7 @@ impl McpSettings {
             .redirect(redirect::Policy::none())
             .no_proxy()
             .connect_timeout(CONNECT_TIMEOUT)
-            .pool_idle_timeout(POOL_IDLE_TIMEOUT);
+            .pool_idle_timeout(crate::http::POOL_IDLE_TIMEOUT);
         self.endpoint =
             Some((client.build().map_err(|error| McpSettingsError::HttpClient(error.into()))?, url));
         Ok(())
