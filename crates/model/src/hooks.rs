@@ -79,6 +79,7 @@ pub(crate) enum CoreEvent<'a> {
     /// A declaration no longer allows the tokens that pass this test.
     TokensInvalidated(&'a dyn Fn(&Token) -> bool),
     ScheduleDeclared(&'a CredentialName),
+    ScheduleResumed(&'a CredentialName),
     /// The deferred rotation of this credential, or of any, may be allowed to start now.
     StartLimitsChanged(Option<&'a CredentialName>),
     /// A consumer's new or changed row, which the hook writes.
@@ -182,6 +183,7 @@ pub(crate) fn announce(state: &mut State, event: CoreEvent<'_>) {
             template.revoke_broader_leases(state, actor);
             template.revoke_leases_outside_gates(state, actor);
         }
+        CoreEvent::ScheduleResumed(credential) => state.rotate_after_pause(credential),
         CoreEvent::RotationSettled(credential) => state.rotate_if_exposed(credential),
         CoreEvent::RevocationWritten(revocation) => state.end_fixed_passwords(revocation),
         CoreEvent::IdentityRevoked { identity, leases } => after_identity_revoked(state, identity, leases),

@@ -409,7 +409,9 @@ impl Apply for ResumeSchedule {
         }
         schedule.paused_until = None;
         schedule.next = schedule.next_after_pause(state.cron_rules(), state.now().plus(Span(1)));
+        let credential = schedule.credential.clone();
         state.write_schedule(schedule);
+        hooks::announce(state, CoreEvent::ScheduleResumed(&credential));
         Ok(CommandEffect::Changed)
     }
 }

@@ -11,7 +11,7 @@ use crate::{
     access::{scope::ChangeScope, token::Role},
     command::{
         CloseFinding, IssueToken, PauseSchedule, PutCredential, PutStore, PutTarget, RaiseLevel,
-        RecordDeparture, RecordSecretRead, ReleaseCredential, RemoveStore, RemoveTarget,
+        RecordDeparture, RecordSecretRead, ReleaseCredential, RemoveStore, RemoveTarget, ResumeSchedule,
     },
     finding::Kind,
     level::Level,
@@ -104,6 +104,25 @@ fn a_departure_respects_a_paused_schedule_and_raises_findings() {
             .ends_with("No rotation is replacing it, so revoke it.")
     );
     assert!(findings_of(&machine, Kind::PersonLeft)[0].text.ends_with("which still work: ci."));
+}
+
+#[test]
+fn the_end_of_a_pause_starts_the_rotation_of_a_departure() {
+    for ends_by_itself in [false, true] {
+        let mut machine = machine();
+        read(&mut machine, 1);
+        let until = Some(machine.now.plus(Span::minutes(10)));
+        machine.ok(PauseSchedule { name: name("nightly"), reason: "the sale".into(), until });
+        leave(&mut machine, "ada");
+        assert_eq!(machine.credential().rotation, None);
+        if ends_by_itself {
+            machine.wait(Span::minutes(10));
+        } else {
+            machine.ok(ResumeSchedule { name: name("nightly") });
+        }
+        let id = machine.credential().rotation.unwrap();
+        assert_eq!(machine.rotation(id).cause, RotationCause::Departure);
+    }
 }
 
 fn db(secret: Option<u8>) -> PutTarget {

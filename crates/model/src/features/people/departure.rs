@@ -387,6 +387,15 @@ impl State {
         matches!(credential.strategy.usernames()[..], [one, other] if was_rotated(one) != was_rotated(other))
     }
 
+    /// Starts the rotation that a pause has held back. An open rotation keeps its overlap, and does this when it settles.
+    pub(crate) fn rotate_after_pause(&mut self, name: &CredentialName) {
+        if self.level() >= Level::SIXTH
+            && self.credentials().get(name).is_some_and(|it| it.rotation.is_none())
+        {
+            self.rotate_if_exposed(name);
+        }
+    }
+
     /// Starts a rotation when a leaver knows the value. It does not override a pause, a hold or a rotation
     /// exception; the finding `secret-exposed` reports those cases.
     pub(crate) fn rotate_if_exposed(&mut self, name: &CredentialName) {

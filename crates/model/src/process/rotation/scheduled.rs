@@ -7,6 +7,7 @@ use crate::{
     access::scope::ChangeScope,
     apply::{Apply, refuse},
     caps,
+    hooks::{self, CoreEvent},
     level::Level,
     name::{CredentialName, ScheduleName},
     outcome::{CommandEffect, CommandOutcome},
@@ -228,7 +229,9 @@ impl State {
         let object = format!("schedule/{}", schedule.name);
         schedule.next = schedule.next_after_pause(self.cron_rules(), end);
         (schedule.paused, schedule.paused_until) = (None, None);
+        let credential = schedule.credential.clone();
         self.write_schedule(schedule);
+        hooks::announce(self, CoreEvent::ScheduleResumed(&credential));
         self.audit_system_change(before, "schedule.resume", object, format!("the pause ended at {end}"));
     }
 
