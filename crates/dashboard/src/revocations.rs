@@ -9,7 +9,7 @@ mod report;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use axum::{
     extract::Path,
@@ -24,7 +24,9 @@ use model::{
     name::{CredentialName, IdentityName, RevocationId},
     resource::consumer::ReceiptStatus,
     resource::credential::VersionState,
+    resource::target::Target,
 };
+use provider_sdk::target::kind_of;
 
 pub(crate) use self::enforcement_times::EnforcementTimes;
 pub(super) use self::list::list_page;
@@ -32,7 +34,7 @@ use self::report::{BarEnd, RevocationReport};
 use crate::{
     change_kind::Change,
     changes::change_button,
-    components::{badge, object_link, render_time, resource_link, table, tone_class},
+    components::{badge, object_link, render_message, render_time, resource_link, table, tone_class},
     error::{PageError, PageResult},
     history,
     layout::{live_region, render_page},
@@ -139,6 +141,18 @@ fn render_trusting_verifiers(state: &State, report: &RevocationReport<'_>) -> Ma
     }
 }
 
+/// Names the access that a revoked value may still give at each of these targets, although its login is refused.
+fn render_remaining_access<'a>(targets: impl Iterator<Item = &'a Target>) -> Markup {
+    let notes: BTreeMap<_, _> = targets
+        .filter_map(|target| Some((target.name.as_str(), kind_of(target).ok()?.remaining_access()?)))
+        .collect();
+    html! {
+        @for (name, access) in notes.into_iter().take(MAX_ROWS) {
+            p { "At target " (resource_link(Kind::Target, name)) ", " (render_message(access)) "." }
+        }
+    }
+}
+
 fn download_response(content_type: &str, name: &str, content: String) -> Response {
     let disposition = format!("attachment; filename=\"{name}\"");
     ([(header::CONTENT_TYPE, content_type.to_owned()), (header::CONTENT_DISPOSITION, disposition)], content)
@@ -147,6 +161,9 @@ fn download_response(content_type: &str, name: &str, content: String) -> Respons
 
 fn render_report(request: &PageRequest, state: &State, report: &RevocationReport<'_>) -> Markup {
     let revocation = report.revocation;
+    let versions = report.proof.checks.iter().filter_map(|check| check.version);
+    let targets =
+        versions.filter_map(|it| state.targets().get(&state.credentials().get(&it.credential)?.target));
     let export_url = |extension: &str| format!("/ui/revocations/{}?as={extension}", revocation.id);
     html! {
         p id="origin" {
@@ -158,6 +175,7 @@ fn render_report(request: &PageRequest, state: &State, report: &RevocationReport
         @if let Some((at, by)) = &revocation.lifted { p { "Lifted by " (by) ", " (render_time(at.0, request.now)) } }
         (render_replacement(state, &revocation.subject))
         (render_trusting_verifiers(state, report))
+        (render_remaining_access(targets))
         (render_tiles(report))
         div.picture-frame id="picture" tabindex="0" role="region" aria-label="Time since the revocation" {
             (chart::render_inline(report))

@@ -57,6 +57,18 @@ async fn the_title_says_dead_only_when_every_place_refuses() {
 }
 
 #[tokio::test]
+async fn the_access_that_may_remain_is_named_once_for_each_target() {
+    let site = RevocationFixture::revoked(0, ReasonCode::KeyCompromise, "leaked");
+    let state = site.node.context.consensus.local();
+    for (provider, count) in [("postgres", 0), ("signing-key", 1)] {
+        let mut target = state.targets().values().next().unwrap().clone();
+        target.provider = provider.into();
+        let notes = super::render_remaining_access([&target, &target].into_iter()).into_string();
+        assert_eq!(notes.matches("At target").count(), count, "{notes}");
+    }
+}
+
+#[tokio::test]
 async fn an_unproven_version_stays_in_the_evidence_after_its_event_is_pruned() {
     let site = RevocationFixture::revoked(0, ReasonCode::KeyCompromise, "leaked");
     let before = site.node.context.consensus.local();
