@@ -4,6 +4,7 @@
 //! checked there before the first command is proposed, so that a file with an error changes nothing. Unchanged resources
 //! are skipped. Commands are proposed kind by kind, in dependency order.
 
+mod adopted_login;
 mod adoption_checks;
 mod commit;
 mod findable;
@@ -76,7 +77,7 @@ pub(super) async fn apply_adoption(
     permissions::check(call, operator.as_ref(), &before, &planned, &simulation)?;
     check_losses(call, [&before, &simulation.after], accept_loss || dry_run)?;
     let retired = adoption_checks::check_not_revoked(call, &before, &planned)?;
-    let mut notes = target_checks::try_adopted_passwords(call, &before, &mut planned).await?;
+    let mut notes = adopted_login::try_adopted_passwords(call, &before, &mut planned).await?;
     // The test logins may have corrected the users of adopted values.
     if planned.iter().any(|(change, _)| change.verified_username.is_some()) {
         simulation = simulate_on_state(call, &before, &planned).await?;
