@@ -12,7 +12,8 @@ rights:
 notes:
   - >-
     GitHub never returns a secret's value. Revolve knows only that GitHub accepted the write. It cannot prove what workflows receive,
-    detect a change by someone else, or restore the value that the secret had before the first rotation.
+    or restore the value that the secret had before the first rotation. It detects a change by someone else only during an overlap,
+    from the time of the secret's last update.
   - Dependabot and Codespaces have secrets of their own. Add a `github-dependabot-secret` store for the former; Revolve cannot write the latter.
   - An organization's secret must exist already. Revolve keeps its visibility and its list of repositories.
   - With the format `bundle`, GitHub does not mask the password in logs once a workflow has extracted it from the JSON.
@@ -63,6 +64,12 @@ check:
     - method: DELETE
       url: "{{ base }}/secrets/REVOLVE_CHECK_{{ uuid() | replace('-', '') | upper }}"
       success: status in [204, 404]
+
+read:
+  requests:
+    - *locate
+    - url: "{{ base }}/secrets/{{ path }}"
+  ageSeconds: ((headers.date or now) | timestamp) - (body.updated_at | timestamp)
 
 write:
   requests:

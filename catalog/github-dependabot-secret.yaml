@@ -10,7 +10,8 @@ rights:
 notes:
   - >-
     GitHub never returns a secret's value. Revolve knows only that GitHub accepted the write. It cannot prove what Dependabot receives,
-    detect a change by someone else, or restore the value that the secret had before the first rotation.
+    or restore the value that the secret had before the first rotation. It detects a change by someone else only during an overlap,
+    from the time of the secret's last update.
   - Workflow runs that Dependabot does not trigger read Actions secrets. Add a `github-actions-secret` store for those.
   - An organization's secret must exist already. Revolve keeps its visibility and its list of repositories.
 tested: {against: description, source: "GitHub's OpenAPI description, and libsodium for the encryption"}
@@ -58,6 +59,12 @@ check:
     - method: DELETE
       url: "{{ base }}/secrets/REVOLVE_CHECK_{{ uuid() | replace('-', '') | upper }}"
       success: status in [204, 404]
+
+read:
+  requests:
+    - *locate
+    - url: "{{ base }}/secrets/{{ path }}"
+  ageSeconds: ((headers.date or now) | timestamp) - (body.updated_at | timestamp)
 
 write:
   requests:

@@ -4,7 +4,7 @@
 pub mod exam;
 mod exec;
 mod kubernetes;
-mod other_writer;
+pub mod other_writer;
 pub mod partial_login;
 mod vault;
 mod vault_kv1;

@@ -191,6 +191,14 @@ impl Store for PlacementStore {
         self.store.find_changed_value(path, &self.with_declared_keys(bundle)?).await
     }
 
+    async fn time_since_change(
+        &self,
+        path: &str,
+        bundle: &Bundle,
+    ) -> Result<Option<model::time::Span>, Fault> {
+        self.store.time_since_change(path, &self.with_declared_keys(bundle)?).await
+    }
+
     async fn replace(&self, path: &str, stored: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
         let bundle = self.with_declared_keys(bundle)?;
         self.claims.check(path, stored, &bundle)?;

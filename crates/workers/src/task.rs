@@ -148,6 +148,8 @@ pub struct ProofContext {
     pub stores: Option<Box<Publication>>,
     /// A change of a store that is recorded, but whose repair is not.
     pub store_change: Option<String>,
+    /// Revolve has not written `stores` for at least this long.
+    pub stores_written_ago: Span,
     /// The overlap was cut short, so the old value may end only if it is not in use.
     pub must_confirm_idle: bool,
     /// The old value may be kept while the one that stays in use is refused.

@@ -15,6 +15,7 @@ use serde_json::json;
 use super::mock::MockStore;
 use crate::stores::{
     exam::{StoreConfig, StoreFixture as _, bundle, open_placement, retry_until_done, run_store_suite},
+    other_writer::watch_after_an_hour,
     partial_login,
 };
 
@@ -70,6 +71,22 @@ async fn a_github_organization_secret_must_exist_and_keeps_its_repositories() {
         assert_stage_fails(&mock, "NEW", &[], "create the organization's secret").await;
         let store = mock.store().connect().await.unwrap();
         values_are_staged_promoted_and_restored(&mock, &*store, Rollback::WriteOnly).await;
+    }
+}
+
+#[tokio::test]
+async fn a_github_secret_that_changes_in_the_overlap_is_written_again() {
+    let keys = [("USER", "username"), ("HOST", "host")];
+    for recipe in ["github-actions-secret", "github-dependabot-secret"] {
+        let mock = MockStore::start(recipe, "app").await;
+        assert!(Box::pin(watch_after_an_hour(&mock, "MAIN", &keys)).await, "the secrets do not exist");
+        for (changed, is_repaired) in [("UNRELATED", false), ("HOST", false), ("USER", true), ("MAIN", true)]
+        {
+            mock.control("age", json!({ "seconds": 3_600 })).await;
+            mock.write_entry(changed, "theirs").await;
+            assert_eq!(Box::pin(watch_after_an_hour(&mock, "MAIN", &keys)).await, is_repaired, "{changed}");
+            assert_eq!(mock.read_entry(changed).await.unwrap() != "theirs", is_repaired, "{changed}");
+        }
     }
 }
 

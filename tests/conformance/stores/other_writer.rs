@@ -96,6 +96,21 @@ async fn rotate_beside_writer(fixture: &dyn StoreFixture, disturbed: Step, chang
     }
 }
 
+/// Checks the stores an hour after a rotation has written version 2 to `path`. Returns whether it has reported a repair.
+pub async fn watch_after_an_hour(fixture: &dyn StoreFixture, path: &str, keys: &[(&str, &str)]) -> bool {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let service = DemoService::start(listener, &login("admin", "administrator")).unwrap();
+    service.add_password(&version(1).login);
+    let target = demo_target("127.0.0.1", service.address().port());
+    let (tools, mut rotation) =
+        (RealTools { node: fixture.store().node }, context(fixture.store(), path, &target));
+    perform(Step::Install, &mut rotation, &target, &tools).await.unwrap();
+    let placement = &mut rotation.proof.stores.as_mut().unwrap().stores[0];
+    placement.keys.extend(keys.iter().map(|(key, source)| ((*key).to_owned(), (*source).to_owned())));
+    rotation.proof.stores_written_ago = Span::hours(1);
+    perform(Step::Watch, &mut rotation, &target, &tools).await.unwrap()
+}
+
 /// Repeats a step after each outcome that the cluster would record. Returns whether it has reported a repair.
 pub(super) async fn perform(
     step: Step,
@@ -118,6 +133,7 @@ pub(super) async fn perform(
             rotation.proof.store_change = Some(change);
         } else if matches!(outcome, StepOutcome::Unfinished(UnfinishedStep::StoreRepaired { .. })) {
             (rotation.proof.store_change, is_repaired) = (None, true);
+            rotation.proof.stores_written_ago = Span(0);
         } else if matches!(outcome, StepOutcome::Done { .. } | StepOutcome::Observed { .. }) {
             return Ok(is_repaired);
         } else {

@@ -3,6 +3,7 @@
 import base64
 import secrets
 import time
+from email.utils import formatdate
 
 from cryptography.hazmat.primitives.serialization import PrivateFormat
 from nacl.public import PrivateKey, SealedBox
@@ -35,12 +36,20 @@ class Mock(StoreService):
         self.refused_access = {"token": secrets.token_hex(20)}
         self.box_key = PrivateKey.generate()
         self.values: dict[str, str] = {}
+        self.updated: dict[str, float] = {}
 
     def read_entry(self, path: str) -> str | None:
         return self.values.get(path)
 
     def write_entry(self, path: str, value: str) -> None:
         self.values[path] = value
+        self.updated[path] = time.time()
+
+    @route("POST", "/_mock/age")
+    def control_age(self, request: Request) -> Response:
+        """Move every write into the past."""
+        self.updated = {name: updated - request.json["seconds"] for name, updated in self.updated.items()}
+        return Response(200, {})
 
     def authorize(self, request: Request) -> None:
         assert request.path.startswith(f"{self.base}/secrets/")
@@ -62,13 +71,15 @@ class Mock(StoreService):
         self.authorize(request)
         return Response(200, {"key_id": "0123", "key": base64.b64encode(bytes(self.box_key.public_key)).decode()})
 
-    @route("GET", "/orgs/{+base}/secrets/{name}")
+    @route("GET", "/{+base}/secrets/{name}")
     def get_secret(self, request: Request, _: str, name: str) -> Response:
         self.authorize(request)
         if name not in self.values:
             return Response(404, {"message": "Not Found"})
-        now = format_time(time.time())
-        return Response(200, {"name": name, "visibility": "selected", "created_at": now, "updated_at": now})
+        updated = format_time(self.updated[name])
+        sharing = {"visibility": "selected"} if self.variant == "organization" else {}
+        secret = {"name": name, "created_at": updated, "updated_at": updated} | sharing
+        return Response(200, secret, {"date": formatdate(usegmt=True)})
 
     @route("GET", "/orgs/acme/{product}/secrets/{name}/repositories")
     def list_repositories(self, request: Request, *_: str) -> Response:
@@ -85,7 +96,7 @@ class Mock(StoreService):
         sharing = {"visibility": "selected", "selected_repository_ids": list(self.repository_ids)}
         assert body == {"key_id": "0123"} | (sharing if self.variant == "organization" else {})
         response = Response(204) if name in self.values else Response(201, {})
-        self.values[name] = SealedBox(self.box_key).decrypt(sealed).decode()
+        self.write_entry(name, SealedBox(self.box_key).decrypt(sealed).decode())
         return response
 
     @route("DELETE", "/{+base}/secrets/{name}")

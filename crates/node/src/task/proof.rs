@@ -51,6 +51,7 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
         may_test_new_login: state.may_test_new_login(rotation),
         stores: None,
         store_change: rotation.readers.store_change.clone(),
+        stores_written_ago: state.now().since(state.last_store_write(rotation)),
         must_confirm_idle,
         must_confirm_survivor: state.must_confirm_survivor(rotation),
         fallback_user: state.fallback_user_of(rotation),

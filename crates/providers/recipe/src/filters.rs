@@ -92,7 +92,12 @@ pub fn to_json(value: &Value) -> Result<serde_json::Value, Error> {
 
 /// Returns `None` for "never", which services write as null, as an empty string, or as a time in 1970 or before.
 pub fn parse_time(value: &Value) -> Option<Time> {
-    provider_sdk::parse_timestamp(&scalar_text(value).ok()?)
+    let text = scalar_text(value).ok()?;
+    // HTTP headers have this format.
+    match DateTime::parse_from_rfc2822(&text) {
+        Ok(time) => provider_sdk::parse_timestamp(&time.timestamp().to_string()),
+        Err(_) => provider_sdk::parse_timestamp(&text),
+    }
 }
 
 fn unix_seconds(value: &Value) -> Result<Option<i64>, Error> {

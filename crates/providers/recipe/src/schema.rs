@@ -233,6 +233,7 @@ pub struct Operation {
     pub value: Option<Expression>,
     pub revision: Option<Expression>,
     pub cache_seconds: Option<Expression>,
+    pub age_seconds: Option<Expression>,
 }
 
 /// A test login through a built-in kind of target.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 use provider_sdk::{
     Effect, Fault, KindDocs, NodeSettings,
-    bundle::{Bundle, parse_json_object},
+    bundle::{ADDRESS_FIELDS, Bundle, parse_json_object},
     params::{AccessError, KindDescription, ParamError},
     store::{SecretPathError, Store, StoreKind, StoredSecret, invalid_store_fault, parse_access},
 };
@@ -45,7 +45,8 @@ impl StoreKind for RecipeKind {
     }
 
     fn can_read_back(&self) -> bool {
-        self.recipe.has(Verb::Read) && self.recipe.formats != [Format::Value]
+        self.recipe.operation(Verb::Read).is_some_and(|read| read.value.is_some())
+            && self.recipe.formats != [Format::Value]
     }
 
     fn reports_access_expiry(&self) -> bool {
@@ -294,6 +295,28 @@ impl Store for RecipeStore {
             }
         }
         Ok(is_changed.then_some(password))
+    }
+
+    async fn time_since_change(&self, path: &str, bundle: &Bundle) -> Result<Option<Span>, Fault> {
+        let read = self.kind.recipe.operation(Verb::Read);
+        let Some(expression) = read.and_then(|read| read.age_seconds.as_ref()) else { return Ok(None) };
+        let mut ages = Vec::new();
+        for path in self.entry_paths(path, bundle)? {
+            // The rotations of other credentials may write this entry too.
+            if bundle.templates.get(path).is_some_and(|source| ADDRESS_FIELDS.contains(&source.as_str())) {
+                continue;
+            }
+            let mut run = Run::new(&self.connection, Verb::Read)?;
+            run.scope.set("path", path);
+            if !run.execute().await? {
+                return Ok(Some(Span(0)));
+            }
+            let text = run.scope.required_text(expression)?;
+            let seconds: i64 =
+                text.parse().map_err(|_| Fault::permanent("`ageSeconds` is not a whole number"))?;
+            ages.push(Span(u64::try_from(seconds).unwrap_or(0).saturating_mul(1_000)));
+        }
+        Ok(ages.into_iter().min())
     }
 
     async fn replace(&self, path: &str, stored: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {

@@ -141,6 +141,7 @@ fn is_required(recipe: &Recipe, verb: Verb) -> Option<bool> {
 
 /// The variables that an operation gets in addition to the common ones, its required results, and its optional results.
 fn signature(recipe: &Recipe, verb: Verb) -> [&'static [&'static str]; 3] {
+    let is_write_only = recipe.operation(Verb::Read).is_some_and(|read| read.age_seconds.is_some());
     match verb {
         Verb::Probe if recipe.kind == Role::Key => [&["password"], &[], &["refused"]],
         Verb::Retire if recipe.kind == Role::Key => [&["password"], &[], &[]],
@@ -161,6 +162,7 @@ fn signature(recipe: &Recipe, verb: Verb) -> [&'static [&'static str]; 3] {
         Verb::Install => [&["password", "secrets", "current", "lifetime", "expires"], &[], &[]],
         Verb::Probe => [&["id", "password", "secrets"], &[], &["refused"]],
         Verb::Retire | Verb::Sever => [&["id", "password", "secrets", "survivor", "random"], &[], &[]],
+        Verb::Read if is_write_only && !recipe.has(Verb::Delete) => [&[], &["ageSeconds"], &[]],
         Verb::Read => [&[], &["value"], &["revision", "cacheSeconds"]],
         Verb::Delete => [&["exists", "revision"], &[], &[]],
     }
@@ -241,8 +243,7 @@ impl<'a> KnownNames<'a> {
     }
 
     fn check_operation(mut self, verb: Verb, operation: &'a Located<Operation>) -> Result<(), Mistake> {
-        let ([inputs, required, optional], username) =
-            (signature(self.recipe, verb), self.recipe.keys.username());
+        let [inputs, required, optional] = signature(self.recipe, verb);
         self.add_inputs(verb, inputs);
         if operation.via.is_some() {
             let is_alone =
@@ -264,7 +265,7 @@ impl<'a> KnownNames<'a> {
             self.check_step(step)?;
         }
         self.variables.extend((verb == Verb::List).then_some("item"));
-        let keys_have_ids = username != Username::Account;
+        let keys_have_ids = self.recipe.keys.username() != Username::Account;
         for (name, result) in [
             ("id", operation.id.as_ref()),
             ("secrets", operation.secrets.values().next()),
@@ -279,6 +280,7 @@ impl<'a> KnownNames<'a> {
             ("value", operation.value.as_ref()),
             ("revision", operation.revision.as_ref()),
             ("cacheSeconds", operation.cache_seconds.as_ref()),
+            ("ageSeconds", operation.age_seconds.as_ref()),
         ] {
             if let Some(result) = result {
                 let is_expected = required.contains(&name) || optional.contains(&name);

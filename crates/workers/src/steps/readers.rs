@@ -11,7 +11,7 @@ use provider_sdk::{Fault, Provider};
 
 use super::{
     StepTools, key_ring, proxy, rights,
-    stores::{RepairMode, StoreStatus, confirm_store, describe_write_only_stores},
+    stores::{RepairMode, StoreStatus, confirm_store, confirm_unchanged, describe_write_only_stores},
     survivor,
     watch::find_old_use,
 };
@@ -96,7 +96,12 @@ pub(super) async fn confirm_stores(
                 None => confirm_store(published, placement, tools, mode).await?,
             };
             if matches!(status, StoreStatus::InSync) {
-                tools.store(placement).await?.confirm_replicas(&placement.path).await?;
+                let store = tools.store(placement).await?;
+                store.confirm_replicas(&placement.path).await?;
+                if rotation.ring.is_none() {
+                    let written_ago = rotation.proof.stores_written_ago;
+                    return confirm_unchanged(published, placement, tools, &*store, written_ago, mode).await;
+                }
             }
             Ok(status)
         }));

@@ -7,7 +7,11 @@ mod single_value;
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
-use model::{process::attempt::FailureClass, resource::credential::FirstServers, time::Time};
+use model::{
+    process::attempt::FailureClass,
+    resource::credential::FirstServers,
+    time::{Span, Time},
+};
 use provider_sdk::{
     Fault, IssueSeverity, Login, Material, PreflightIssue,
     bundle::{Bundle, parse_json_object},
@@ -29,8 +33,10 @@ use crate::{
 
 /// A secret of this length is never part of another value by coincidence.
 const LONG_SECRET_BYTES: usize = 32;
+/// Stores round their times, and their servers' clocks differ a little.
+const CHANGE_TIME_TOLERANCE: Span = Span::seconds(5);
 const WRITE_ONLY_NOTICE: &str = "this store cannot be read back, so it is unproven that it holds the version in use; a \
-    rotation overwrites the secret, and changes by others go unnoticed";
+    rotation overwrites the secret, and changes by others can go unnoticed";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoreCheckReport {
@@ -277,6 +283,27 @@ pub(super) async fn confirm_store(
     Ok(status)
 }
 
+/// Writes a write-only store again if its secret has changed since Revolve's last write. Durations are compared instead
+/// of times, so that the clocks of the store and the cluster need not agree.
+pub(super) async fn confirm_unchanged(
+    published: &Publication,
+    placement: &StorePlacement,
+    tools: &dyn StepTools,
+    store: &dyn Store,
+    written_ago: Span,
+    repair_mode: RepairMode,
+) -> Result<StoreStatus, Fault> {
+    let (bundle, path) = (published.bundle(placement)?, placement.path.as_str());
+    let age = store.time_since_change(path, &bundle).await?;
+    let is_changed = age.is_some_and(|age| age.0.saturating_add(CHANGE_TIME_TOLERANCE.0) < written_ago.0);
+    if !is_changed || !published.is_written {
+        return Ok(StoreStatus::InSync);
+    }
+    let drift =
+        StoreDrift { description: "a change by another writer".to_owned(), kind: DriftKind::OwnedKeys };
+    write_if_safe(published, tools, drift, repair_mode, store.promote(path, &bundle)).await
+}
+
 /// Returns a note for each store whose content Revolve has not seen, so that a step does not imply that it has.
 pub(super) fn describe_write_only_stores(placements: &[StorePlacement]) -> Vec<String> {
     let write_only = placements
@@ -284,7 +311,7 @@ pub(super) fn describe_write_only_stores(placements: &[StorePlacement]) -> Vec<S
         .filter(|it| find_store_kind(&it.store.kind).is_ok_and(|kind| !kind.can_read_back()));
     let notes = write_only.map(|StorePlacement { store, path, .. }| {
         format!(
-            "store `{}` cannot be read back, so it is unknown whether someone else has written to `{path}`",
+            "store `{}` cannot be read back, so a change of `{path}` by someone else can go unnoticed",
             store.name
         )
     });

@@ -79,6 +79,28 @@ impl State {
             && credential.current.is_some_and(|it| !self.is_held(&credential.name, it))
     }
 
+    /// A time after which Revolve has not written the credential's stores. This does not hold for a key ring.
+    #[must_use]
+    pub fn last_store_write(&self, rotation: &Rotation) -> Time {
+        let find_write = |rotation: &Rotation| {
+            let write = rotation.history.iter().rfind(|entry| {
+                matches!(entry.stage, RotationStage::Publish | RotationStage::Rollback)
+                    || entry.note.has_code(NoteCode::OverlapRestarted)
+            });
+            write.map(|entry| entry.at)
+        };
+        let previous = self.index.ended_rotations_of(&rotation.credential).next();
+        let write = match previous.and_then(|id| self.rotations().get(&id)) {
+            // This rotation has cut the overlap of the previous one short.
+            Some(previous) if rotation.order == RotationOrder::RevokeFirst => {
+                find_write(rotation).or_else(|| find_write(previous))
+            }
+            Some(_) | None => find_write(rotation),
+        };
+        // A write that the history no longer has is older than its first entry.
+        write.unwrap_or_else(|| rotation.history.first().map_or(rotation.started, |entry| entry.at))
+    }
+
     /// Whether the rotation has cut the previous rotation's overlap short, and so must check that the old version is idle
     /// before it retires it.
     #[must_use]

@@ -70,6 +70,7 @@ fn filters_give_known_results() {
         ("'<C>7</C>' | capture('<C>(.*?)</C>')", "7"),
         ("1700000000 | http_date", "Tue, 14 Nov 2023 22:13:20 GMT"),
         ("('2030-01-31' | timestamp + '1d' | seconds) | rfc3339", "2030-02-01T00:00:00Z"),
+        ("'Tue, 14 Nov 2023 22:13:20 GMT' | timestamp", "1700000000"),
         ("none | date is none", "true"),
         (
             "(jwt({'a': 1}, 'k' * 32, {'alg': 'HS256', 'kid': 'z'}) | split('.') | first | b64decode | fromjson).kid",

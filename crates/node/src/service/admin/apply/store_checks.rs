@@ -20,7 +20,7 @@ use model::{
 };
 use provider_sdk::{
     IssueSeverity, PreflightIssue,
-    bundle::{IN_PLACE, IN_PLACE_AT},
+    bundle::{ADDRESS_FIELDS, IN_PLACE, IN_PLACE_AT},
     secret::PASSWORD,
     store,
     target::TargetKind,
@@ -35,7 +35,6 @@ use crate::{error::CallError, service::call::ApiCall, task};
 /// Time limit for all stores together, because the caller waits for it.
 const TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_CONCURRENT_CHECKS: usize = 8;
-const ADDRESS_FIELDS: [&str; 4] = ["engine", "host", "port", "dbname"];
 
 /// Refuses keys that an older node of the cluster would not understand.
 pub(super) fn check_key_level(placement: &SecretPlacement, level: Level) -> Result<(), FieldError> {

@@ -22,6 +22,9 @@ use crate::{Login, Material, TargetAddress, params::ParamError, target};
 pub const BUNDLE_KEYS: [&str; 9] =
     ["engine", "host", "port", "dbname", "username", "password", "credential", "version", KEPT_KEYS];
 
+/// The fields that say where consumers connect. Several credentials may write the same one.
+pub const ADDRESS_FIELDS: [&str; 4] = ["engine", "host", "port", "dbname"];
+
 /// A declared key of a bundle cannot be filled.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BundleKeyError {

@@ -162,6 +162,11 @@ pub trait Store: Send + Sync {
         Ok(None)
     }
 
+    /// For a write-only store: the time since anyone last wrote or deleted a secret of `bundle`, if the store reports it.
+    async fn time_since_change(&self, _path: &str, _bundle: &Bundle) -> Result<Option<Span>, Fault> {
+        Ok(None)
+    }
+
     /// Replaces `stored` with `bundle` as the current value. Fails if the secret was written after `stored` was read.
     async fn replace(&self, _path: &str, _stored: &StoredSecret, _bundle: &Bundle) -> Result<(), Fault> {
         Err(Fault::rejected("this kind of store can only be written by a rotation"))
