@@ -12,6 +12,7 @@ use provider_sdk::{
     Fault, Login, Material,
     bundle::{Bundle, parse_json_object},
     key_ring::{CURRENT_KEY_FIELDS, KeyRing, RING, SIGNING_KEY},
+    secret::PASSWORD,
     store::{Store, StoredSecret},
     target::{invalid_target_fault, kind_of},
 };
@@ -31,6 +32,8 @@ use crate::{
 
 /// After this many failed verifications at the check URLs, the replacement of a revoked key is published anyway.
 const MAX_REPLACEMENT_TESTS: u32 = 3;
+/// The fields in which a version keeps its private key or shared secret.
+const SECRET_FIELDS: [&str; 2] = ["private_key", PASSWORD];
 const RING_REPAIRED: &str = "it held other keys, and has the key ring in use again";
 
 /// Performs a step of the rotation. If it is one that can change the ring, then writes the ring to every store.
@@ -139,6 +142,7 @@ pub(crate) fn ring_bundle(
 
 /// Replaces an outdated ring in a store. A secret that no rotation has written yet is left alone.
 pub(super) async fn repair_store(
+    published: &Publication,
     store: &dyn Store,
     path: &str,
     stored: &StoredSecret,
@@ -146,12 +150,11 @@ pub(super) async fn repair_store(
     mode: RepairMode,
 ) -> Result<StoreStatus, Fault> {
     if holds_ring(stored, bundle) {
-        return Ok(StoreStatus::InSync);
+        return Ok(check_key_copies(published, stored, bundle).unwrap_or(StoreStatus::InSync));
     }
     if mode == RepairMode::Never || !parse_json_object(stored.data.as_ref()).contains_key(RING) {
-        return Ok(StoreStatus::Problem(missing_issue(
-            "it does not hold the key ring in use; the next rotation writes it",
-        )));
+        let outdated = missing_issue("it does not hold the key ring in use; the next rotation writes it");
+        return Ok(check_key_copies(published, stored, bundle).unwrap_or(StoreStatus::Problem(outdated)));
     }
     store.replace(path, stored, bundle).await?;
     Ok(StoreStatus::Repaired(RING_REPAIRED.to_owned()))
@@ -169,14 +172,56 @@ pub(super) async fn confirm_store(
     let (bundle, store) = (published.bundle(placement)?, tools.store(placement).await?);
     let next = ring_bundle(&published.credential, &published.target, next, placement)?;
     let is_changed = |it: &StoredSecret| !holds_ring(it, &bundle) && !holds_ring(it, &next);
-    let Some(stored) = store.read(&placement.path).await?.filter(is_changed) else {
-        return Ok(StoreStatus::InSync);
-    };
+    let Some(stored) = store.read(&placement.path).await? else { return Ok(StoreStatus::InSync) };
+    if !is_changed(&stored) {
+        // Signers that read such a field would keep using a key that verifiers no longer trust.
+        let problem = find_unwritten_key(&published.target, &stored, &bundle, |_, key| {
+            published.former_logins.iter().any(|leaving| has_key(leaving, key))
+        });
+        return Ok(problem.unwrap_or(StoreStatus::InSync));
+    }
     if mode != RepairMode::WhereSafe {
         return Ok(StoreStatus::Problem(missing_issue("it does not hold the key ring in use")));
     }
     store.replace(&placement.path, &stored, &bundle).await?;
     Ok(StoreStatus::Repaired(RING_REPAIRED.to_owned()))
+}
+
+/// Reports a copy of a signing key that no rotation replaces. A key that has been erased cannot be compared, and is
+/// recognized only in the field that Revolve uses for it.
+fn check_key_copies(published: &Publication, stored: &StoredSecret, bundle: &Bundle) -> Option<StoreStatus> {
+    find_unwritten_key(&published.target, stored, bundle, |field, key| {
+        let mut known = published.ring.iter().flat_map(KeyRing::logins).chain(&published.former_logins);
+        field == SIGNING_KEY || known.any(|login| has_key(login, key))
+    })
+}
+
+fn find_unwritten_key(
+    target: &Target,
+    stored: &StoredSecret,
+    bundle: &Bundle,
+    is_ours: impl Fn(&str, &str) -> bool,
+) -> Option<StoreStatus> {
+    let (kind, fields) = (kind_of(target).ok()?, parse_json_object(stored.data.as_ref()));
+    let (field, _) = fields.iter().filter(|(field, _)| !bundle.owns_key(field)).find(|(field, value)| {
+        // Importing brings a key into the one encoding that versions have.
+        let imported = value.as_str().and_then(|text| kind.import_value(target, &text.into()).ok());
+        imported.is_some_and(|material| {
+            SECRET_FIELDS
+                .iter()
+                .map(|name| material.get(name))
+                .any(|key| !key.is_empty() && is_ours(field, key))
+        })
+    })?;
+    Some(StoreStatus::Problem(missing_issue(format!(
+        "`{}` holds a signing key, and no rotation writes it: remove it, or make the store's `keys` use the \
+         field `{SIGNING_KEY}`",
+        field.escape_debug()
+    ))))
+}
+
+fn has_key(login: &Login, key: &str) -> bool {
+    SECRET_FIELDS.iter().any(|name| login.material.get(name) == key)
 }
 
 fn holds_ring(stored: &StoredSecret, bundle: &Bundle) -> bool {

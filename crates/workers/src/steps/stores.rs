@@ -213,7 +213,7 @@ async fn check_store(
         }
     };
     if published.ring.is_some() {
-        return key_ring::repair_store(store.as_ref(), path, &stored, &bundle, repair_mode).await;
+        return key_ring::repair_store(published, store.as_ref(), path, &stored, &bundle, repair_mode).await;
     }
     let text = stored.data.clone().unwrap_or_default();
     if let Some(message) = describe_unwritten_copy(published, &bundle, &text) {

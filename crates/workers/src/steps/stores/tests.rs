@@ -1,6 +1,8 @@
 use std::{collections::BTreeMap, sync::Mutex};
 
 use async_trait::async_trait;
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use model::{
     resource::{
         credential::Strategy,
@@ -413,5 +415,39 @@ async fn a_deletion_before_the_next_rotation_is_a_problem() {
         published.next_rotation = next_rotation;
         let summary = run_check(&published, &memory, RepairMode::Never).await.summary();
         assert_eq!(summary.contains("deletes this value"), is_problem, "{summary}");
+    }
+}
+
+#[tokio::test]
+async fn a_private_key_that_no_rotation_writes_is_reported_and_stays_in_the_ring() {
+    let (_service, mut published) = published().await;
+    published.target.provider = "signing-key".into();
+    published.target.params = [("algorithm".into(), "ES256".into())].into();
+    let [old, new, unrelated] = [(); 3].map(|()| {
+        let der = EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).unwrap().to_pkcs8v1().unwrap();
+        let encoded = BASE64_STANDARD.encode(der.as_ref());
+        format!("-----BEGIN PRIVATE KEY-----\n{encoded}\n-----END PRIVATE KEY-----\n")
+    });
+    let kind = provider_sdk::target::kind_of(&published.target).unwrap();
+    let [first, second] = [&old, &new]
+        .map(|pem| Login::new("app", kind.import_value(&published.target, &pem.as_str().into()).unwrap()));
+    let next = KeyRing { current: Some(2), keys: vec![(2, second.clone())] };
+    published.ring = Some(KeyRing { current: Some(2), keys: vec![(2, second), (1, first.clone())] });
+    published.former_logins = vec![first];
+    let (memory, placement) = (MemoryStore::default(), &published.stores[0]);
+    for (field, pem, is_reported, is_kept) in [
+        ("JWT_KEY", &old, true, true),
+        ("JWT_KEY", &new, true, false),
+        ("key", &unrelated, true, false),
+        ("TLS_KEY", &unrelated, false, false),
+    ] {
+        let others = SecretString::from(json!({ field: pem }).to_string());
+        let secret = published.bundle(placement).unwrap().to_json_merged(Some(&others));
+        memory.put(serde_json::from_str(secret.expose_secret()).unwrap());
+        let summary = run_check(&published, &memory, RepairMode::WhereSafe).await.summary();
+        assert_eq!(summary.contains("holds a signing key"), is_reported, "{field}: {summary}");
+        let status =
+            key_ring::confirm_store(&published, &next, placement, &memory, RepairMode::WhereSafe).await;
+        assert_eq!(matches!(status.unwrap(), StoreStatus::Problem(_)), is_kept, "{field}");
     }
 }
