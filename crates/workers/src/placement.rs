@@ -61,13 +61,20 @@ type HasSecret = dyn Fn(&str, &str) -> bool + Send + Sync;
 pub struct SecretOwnership {
     has_secret: Arc<HasSecret>,
     pub(crate) logins: OwnLogins,
+    /// Describes a secret that another credential writes too. A store of single values cannot show that itself.
+    pub shared_secret: Option<String>,
     /// Set only before the target changes. Afterwards, a refusal would keep the new value from every reader.
     readers: Option<ReaderLogin>,
 }
 
 impl SecretOwnership {
     pub fn new(has_secret: impl Fn(&str, &str) -> bool + Send + Sync + 'static) -> Self {
-        Self { has_secret: Arc::new(has_secret), logins: OwnLogins::default(), readers: None }
+        Self {
+            has_secret: Arc::new(has_secret),
+            logins: OwnLogins::default(),
+            shared_secret: None,
+            readers: None,
+        }
     }
 
     pub fn set_logins(&mut self, logins: OwnLogins) {

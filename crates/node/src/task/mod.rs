@@ -7,6 +7,7 @@ pub(crate) mod key_ring;
 mod next_access;
 mod proof;
 pub(crate) mod shared_access;
+pub(crate) mod written_secrets;
 
 use std::{error::Error as _, sync::Arc};
 
@@ -408,6 +409,8 @@ fn open_stores_of(
     for placement in &mut placements {
         let logins = OwnLogins::of(state, credential, placement);
         placement.claims.set_logins(logins);
+        placement.claims.shared_secret =
+            written_secrets::find_shared_secret(state, credential, &placement.store);
     }
     Ok(placements)
 }

@@ -35,6 +35,9 @@ impl StoredLogins<'_> {
         if !find_store_kind(&store.kind).is_ok_and(|kind| kind.holds_only_password(store)) {
             return Ok(None);
         }
+        if let Some(conflict) = &placement.claims.shared_secret {
+            return Err(Fault::rejected(conflict));
+        }
         let kind = find_target_kind(&self.target.provider).ok();
         let variables = kind.and_then(TargetKind::key_variables);
         let lacks_password = if self.sample.material.is_empty() {

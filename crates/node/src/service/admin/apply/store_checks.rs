@@ -20,7 +20,7 @@ use model::{
 };
 use provider_sdk::{
     IssueSeverity, PreflightIssue,
-    bundle::{ADDRESS_FIELDS, IN_PLACE, IN_PLACE_AT},
+    bundle::{IN_PLACE, IN_PLACE_AT},
     secret::PASSWORD,
     store,
     target::TargetKind,
@@ -30,7 +30,14 @@ use workers::steps::{RepairMode, StoreCheckReport};
 
 use super::notes::ChangeNotes;
 use super::{ApplySimulation, PlannedChange};
-use crate::{error::CallError, service::call::ApiCall, task};
+use crate::{
+    error::CallError,
+    service::call::ApiCall,
+    task::{
+        self,
+        written_secrets::{WrittenSecret, list_written_secrets},
+    },
+};
 
 /// Time limit for all stores together, because the caller waits for it.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -220,64 +227,4 @@ fn check_no_shared_secrets(
         }
     }
     Ok(())
-}
-
-/// A secret that a credential writes: its `path`, or a key that the store keeps as a secret of its own.
-#[derive(Clone, Copy)]
-struct WrittenSecret<'a> {
-    credential: &'a Credential,
-    store: &'a StoreName,
-    path: &'a str,
-    is_key: bool,
-    /// The field or template that fills the secret, if it holds a single value.
-    source: &'a str,
-}
-
-impl WrittenSecret<'_> {
-    fn has_same_content(&self, other: &Self) -> bool {
-        let (one, two) = (self.credential, other.credential);
-        let is_same_address = ADDRESS_FIELDS.contains(&self.source)
-            && one.target == two.target
-            && one.settings.address == two.settings.address;
-        self.source == other.source && (one.name == two.name || is_same_address)
-    }
-
-    fn is_declared_in(&self, state: &State, location: &str) -> bool {
-        state.credentials().get(&self.credential.name).is_some_and(|credential| {
-            let secrets = list_written_secrets(state, credential);
-            secrets.iter().any(|(place, secret)| place == location && secret.source == self.source)
-        })
-    }
-
-    fn describe_conflict(&self, other: &Self) -> String {
-        let Self { store, path, .. } = self;
-        let (name, owner) = (&self.credential.name, &other.credential.name);
-        if self.store == other.store && (self.is_key || other.is_key) {
-            return format!(
-                "credential `{name}`: `{path}` in store `{store}` belongs to credential `{owner}`; each name under \
-                 `keys` is a secret of its own in this store, so choose another name"
-            );
-        }
-        format!(
-            "credential `{name}`: stores `{store}` and `{}` point to the same backend, where credential `{owner}` already uses the secret `{path}`",
-            other.store
-        )
-    }
-}
-
-/// Returns each secret with its location, which is equal for all stores that refer to it.
-fn list_written_secrets<'a>(state: &State, credential: &'a Credential) -> Vec<(String, WrittenSecret<'a>)> {
-    let mut secrets = Vec::new();
-    for SecretPlacement { store: name, path: own_path, keys } in &credential.stores {
-        let Some(declared) = state.stores().get(name) else { continue };
-        let Ok(kind) = store::find_store_kind(&declared.kind) else { continue };
-        for path in store::key_paths(declared, own_path, keys).into_iter().chain([own_path.as_str()]) {
-            let Some(location) = kind.secret_location(declared, path) else { continue };
-            let source = keys.get(path).map_or(PASSWORD, String::as_str);
-            let secret =
-                WrittenSecret { credential, store: name, path, is_key: path != own_path.as_str(), source };
-            secrets.push((format!("{} {location}", declared.kind), secret));
-        }
-    }
-    secrets
 }

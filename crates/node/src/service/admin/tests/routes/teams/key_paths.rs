@@ -38,7 +38,7 @@ async fn two_credentials_share_a_key_only_if_it_has_the_same_content() {
 }
 
 #[tokio::test]
-async fn a_key_that_is_already_shared_does_not_block_other_changes() {
+async fn a_key_that_is_already_shared_fails_the_check_but_does_not_block_other_changes() {
     use document::FromRequest as _;
 
     let estate = two_teams_with_ci_store().await;
@@ -49,6 +49,17 @@ async fn a_key_that_is_already_shared_does_not_block_other_changes() {
     }
     let store = v1::Store { access: strings(&[("token", "another-token")]), ..ci_store(&estate) };
     estate.apply("admin", vec![store.into(), in_ci("shop-b", "C_PW", &keys).into()]).await.unwrap();
+
+    let context = &estate.node.context;
+    let state = context.consensus.local();
+    for (name, other) in [("shop-a", "shop-b"), ("shop-b", "shop-a")] {
+        let credential = state.credentials().values().find(|it| it.name.as_str() == name).unwrap();
+        let publication = crate::task::build_publication(&state, &*context.keys, credential).unwrap();
+        let (tools, timeout) = (std::sync::Arc::clone(&context.tools), std::time::Duration::from_secs(20));
+        let report =
+            workers::check_stores(publication, tools, timeout, workers::steps::RepairMode::Never).await;
+        assert!(report.summary().contains(&format!("`{other}` writes `DB_USER` too")), "{report:?}");
+    }
 }
 
 #[tokio::test]
