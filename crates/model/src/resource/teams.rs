@@ -268,6 +268,14 @@ impl State {
         self.teams_of(&format!("store/{store}")).into()
     }
 
+    /// Whether the store has teams, and none that includes `identity` may write to `path`.
+    #[must_use]
+    pub fn is_outside_team_paths(&self, store: &StoreName, identity: &Identity, path: &str) -> bool {
+        let teams = self.teams_at_store(store);
+        !teams.is_empty()
+            && !teams.iter().any(|team| team.includes(identity) && matches_any(&team.paths, path))
+    }
+
     pub(super) fn identities_at(&self, target: &TargetName) -> impl Iterator<Item = &Identity> {
         let credentials = self.index.credentials_at(target).filter_map(|name| self.credentials().get(name));
         credentials.filter_map(|credential| self.identities().get(&credential.identity))

@@ -93,6 +93,12 @@ pub(super) async fn check_stores(
     for credential in changed.iter().flatten() {
         check_full_key_names(after, credential)?;
     }
+    for (_, command) in planned {
+        if let Command::PutStore(put) = command {
+            check_format_change([before, after], &put.name)
+                .inspect_err(|_| call.record_object("store", put.name.as_str()))?;
+        }
+    }
     check_no_shared_secrets(call, [before, after], planned, &simulation.outcomes, &changed)?;
     for (credential, notes) in changed.iter().zip(&mut *notes) {
         notes.extend(credential.iter().flat_map(|credential| unapproved_store_warnings(after, credential)));
@@ -149,6 +155,31 @@ fn check_full_key_names(state: &State, credential: &Credential) -> Result<(), Fi
                 return Err(FieldError::new("keys", problem));
             }
             kind.check_path(key).map_err(|error| FieldError::new("keys", error))?;
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a change to `format: value` that would turn a credential's key into a secret outside its team's `paths`.
+fn check_format_change([before, after]: [&State; 2], name: &StoreName) -> Result<(), CallError> {
+    let (Some(old), Some(new)) = (before.stores().get(name), after.stores().get(name)) else { return Ok(()) };
+    let becomes_single_value = store::find_store_kind(&new.kind)
+        .is_ok_and(|kind| kind.holds_only_password(new) && !kind.holds_only_password(old));
+    if !becomes_single_value {
+        return Ok(());
+    }
+    for credential in after.credentials().values() {
+        let Some(identity) = after.identities().get(&credential.identity) else { continue };
+        let placements = credential.stores.iter().filter(|placement| placement.store == *name);
+        let mut keys =
+            placements.flat_map(|placement| store::key_paths(new, &placement.path, &placement.keys));
+        if let Some(key) = keys.find(|key| after.is_outside_team_paths(name, identity, key)) {
+            let problem = format!(
+                "store `{name}`: with `format: value`, credential `{}` would write the secret `{key}`, which is \
+                 outside its team's `paths`: rename that key, or add it to the `paths`",
+                credential.name
+            );
+            return Err(CallError::refused(Code::TakenByAnother, problem));
         }
     }
     Ok(())

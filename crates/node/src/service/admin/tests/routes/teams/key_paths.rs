@@ -81,3 +81,15 @@ async fn a_key_with_slashes_must_be_the_path_of_a_secret() {
         assert_eq!(applied.is_ok(), is_accepted, "{format}, {key}: {applied:?}");
     }
 }
+
+#[tokio::test]
+async fn a_store_changes_to_single_values_only_if_the_keys_are_within_the_teams_paths() {
+    let estate = two_teams_with_ci_store().await;
+    let mut of_bundles = ci_store(&estate);
+    of_bundles.params.insert("format".into(), "bundle".into());
+    let foreign = in_ci("shop-a", "SHOP_PW", &[("BILLING_PW", "password")]);
+    estate.apply("admin", vec![of_bundles.into(), foreign.into()]).await.unwrap();
+    assert_refused(estate.apply("admin", vec![ci_store(&estate).into()]).await, "the secret `BILLING_PW`");
+    let own = in_ci("shop-a", "SHOP_PW", &[("SHOP_USER", "username")]);
+    estate.apply("admin", vec![ci_store(&estate).into(), own.into()]).await.unwrap();
+}
