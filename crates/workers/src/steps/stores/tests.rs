@@ -67,7 +67,8 @@ impl Store for MemoryStore {
 
     async fn read(&self, _: &str) -> Result<Option<StoredSecret>, Fault> {
         let (revision, value) = self.0.lock().unwrap().clone();
-        Ok(Some(StoredSecret { data: Some(value.to_string().into()), revision: revision.to_string() }))
+        let data = (!value.is_null()).then(|| value.to_string().into());
+        Ok(Some(StoredSecret { data, revision: revision.to_string() }))
     }
 
     async fn replace(&self, _: &str, stored: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
@@ -184,6 +185,13 @@ async fn a_refused_login_is_replaced_and_other_keys_are_kept() {
         assert_eq!((memory.get("password"), memory.get("sslmode")), ("second-one".into(), "on".into()));
         assert_eq!(run_check(&published, &memory, RepairMode::WhereSafe).await, StoreCheckReport::default());
     }
+}
+
+#[tokio::test]
+async fn a_recreated_secret_is_reported_as_incomplete() {
+    let (_service, published) = published().await;
+    let report = run_check(&published, &MemoryStore::default(), RepairMode::WhereSafe).await;
+    assert!(report.repaired.concat().contains("restore its other keys"), "{report:?}");
 }
 
 #[tokio::test]
