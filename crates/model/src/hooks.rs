@@ -9,7 +9,7 @@ pub(crate) use crate::features::{
     FeatureTables, commands_with_features,
     leaks::{LeakIndex as FeatureIndex, fingerprint::LeakSubject},
     leases::task::Task,
-    people::{departure::Departure, directory::DirectoryUser, removal::Exposure},
+    people::{departure::Departure, directory::DirectoryUser, removal::ExposedSecretFinding},
 };
 use crate::{
     Actor, State,
@@ -69,7 +69,7 @@ pub(crate) enum CoreEvent<'a> {
     CredentialReleased(&'a CredentialName),
     CredentialRemoved(&'a CredentialName),
     /// A credential, target or store was removed while a person who has left knew its secret.
-    ExposedResourceRemoved(Box<Exposure>),
+    ExposedResourceRemoved(Box<ExposedSecretFinding>),
     /// A certificate that had this trust bundle as its issuer was declared again or removed.
     IssuerLeft(Option<CredentialName>),
     /// A target was declared or removed. `added` is the network of a declared target.
@@ -316,7 +316,7 @@ pub(crate) fn is_exposed(state: &State, credential: &Credential) -> bool {
 }
 
 /// What remains to be reported if the resource `kind/name` is removed now.
-pub(crate) fn find_exposure(state: &State, resource: &str) -> Option<Exposure> {
+pub(crate) fn find_exposure(state: &State, resource: &str) -> Option<ExposedSecretFinding> {
     state.exposure_after_removal(resource)
 }
 

@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     end_signal::EndSignal,
     lock,
-    responses::{ResponseLog, Route},
+    responses::{ResponseLog, RouteHash},
 };
 
 /// A handle to an upstream login. The rotation that replaces it is not acknowledged while a clone exists, so hold it
@@ -144,7 +144,7 @@ impl UpstreamLogin {
 
     /// Records the status of an HTTP response. The gate cannot test a key by itself, so its callers' requests do.
     pub fn record_response_to(&self, method: &str, path: &str, status: u16) {
-        let (version, route) = (&self.0.version, Route::new(method, path));
+        let (version, route) = (&self.0.version, RouteHash::new(method, path));
         let is_first_success = lock(&version.responses).record(route, status);
         if is_first_success {
             version.released.notify_one();

@@ -8,18 +8,18 @@ use std::{
     hash::{DefaultHasher, Hash as _, Hasher as _},
 };
 
-/// Further routes are counted together, as [`Route::default`].
+/// Further routes are counted together, as [`RouteHash::default`].
 const MAX_ROUTES: usize = 256;
 
 /// The hash of a method and a path. Segments that contain a digit are left out, because they are usually ids.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Route(u64);
+pub(super) struct RouteHash(u64);
 
 #[derive(Default)]
 pub(super) struct ResponseLog {
-    routes: BTreeMap<Route, RouteResponses>,
+    routes: BTreeMap<RouteHash, RouteResponses>,
     /// The routes at which the previous key has worked.
-    expected: BTreeMap<Route, RouteResponses>,
+    expected: BTreeMap<RouteHash, RouteResponses>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -29,7 +29,7 @@ struct RouteResponses {
     refusal: Option<u16>,
 }
 
-impl Route {
+impl RouteHash {
     pub fn new(method: &str, path: &str) -> Self {
         let mut hasher = DefaultHasher::new();
         method.hash(&mut hasher);
@@ -50,7 +50,7 @@ impl ResponseLog {
     }
 
     /// Returns whether this is the route's first success.
-    pub fn record(&mut self, route: Route, status: u16) -> bool {
+    pub fn record(&mut self, route: RouteHash, status: u16) -> bool {
         let is_success = (200..300).contains(&status);
         if !is_success && !matches!(status, 401 | 403) {
             return false;
@@ -58,7 +58,7 @@ impl ResponseLog {
         let has_room = self.routes.len() < MAX_ROUTES
             || self.routes.contains_key(&route)
             || self.expected.contains_key(&route);
-        let responses = self.routes.entry(if has_room { route } else { Route::default() }).or_default();
+        let responses = self.routes.entry(if has_room { route } else { RouteHash::default() }).or_default();
         if !is_success {
             responses.refusal = Some(status);
             return false;

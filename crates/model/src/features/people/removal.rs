@@ -10,14 +10,14 @@ use crate::{
 };
 
 /// The finding to record once the removal has succeeded.
-pub(crate) struct Exposure {
+pub(crate) struct ExposedSecretFinding {
     object: String,
     text: Note,
     owners: Vec<String>,
 }
 
 impl State {
-    pub(crate) fn exposure_after_removal(&self, resource: &str) -> Option<Exposure> {
+    pub(crate) fn exposure_after_removal(&self, resource: &str) -> Option<ExposedSecretFinding> {
         if self.level() < Level::SIXTH || self.departures().is_empty() {
             return None;
         }
@@ -28,14 +28,22 @@ impl State {
             let person = &self.exposing_departure(credential)?.owner;
             let users = credential.strategy.usernames().join("` or `");
             let text = note!(ExposedCredentialRemoved, person, users, credential.target, name);
-            return Some(Exposure { object, text, owners: self.owners_of([&credential.identity]) });
+            return Some(ExposedSecretFinding {
+                object,
+                text,
+                owners: self.owners_of([&credential.identity]),
+            });
         }
         let (_, supplier) = self.supplied_secrets().find(|(system, _)| system.to_string() == resource)?;
         let person = &self.departure_of(supplier?)?.owner;
-        Some(Exposure { object, text: note!(ExposedSystemRemoved, person, resource), owners: Vec::new() })
+        Some(ExposedSecretFinding {
+            object,
+            text: note!(ExposedSystemRemoved, person, resource),
+            owners: Vec::new(),
+        })
     }
 
-    pub(crate) fn record_exposure(&mut self, exposure: Exposure) {
+    pub(crate) fn record_exposure(&mut self, exposure: ExposedSecretFinding) {
         self.record_finding(Kind::SecretExposed, exposure.object, exposure.text, exposure.owners);
     }
 }
