@@ -93,7 +93,7 @@ fn render_unconfirmed_restore(restore: &UnconfirmedRestore) -> String {
         "\nRESTORED at {} from the backup of {} ({entries}).\n\
          Rotations are paused until you confirm.{loss}\n\
          Changes that were made after the backup may be missing. The findings below list the known ones.\n\
-         Repeat any revocation or hold that is missing, because consumers are told that those versions are valid.\n\
+         Repeat any revocation or hold that is missing, because Revolve reports those versions to consumers as valid.\n\
          {}Next: Check the findings, and then run `revolve cluster snapshot confirm --reason REASON`.\n",
         time_format::format_utc(Time(restore.at.0)),
         time_format::format_utc(Time(restore.backup_at.0)),

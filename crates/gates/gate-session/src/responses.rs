@@ -80,8 +80,8 @@ impl ResponseLog {
         })
     }
 
-    /// Whether a success can be told from that of a public path: the previous key's routes are known, or a route that has
-    /// refused this key has also accepted it.
+    /// Whether a success can be distinguished from that of a public path: the previous key's routes are known, or a route
+    /// that has refused this key has also accepted it.
     pub fn is_conclusive(&self) -> bool {
         !self.expected.is_empty() || self.routes.values().any(|it| it.was_accepted && it.refusal.is_some())
     }

@@ -110,7 +110,7 @@ impl<'a> FindingSearch<'a> {
             (
                 "The cluster was restored from a backup, and nobody has confirmed the restore. Before you \
                  confirm it, make sure that the original cluster is stopped, and repeat the revocations and \
-                 holds from after the backup. Otherwise, consumers are told that those versions are valid.",
+                 holds from after the backup. Otherwise, Revolve reports those versions to consumers as valid.",
                 "revolve cluster snapshot confirm --reason REASON",
             )
         } else {

@@ -1,4 +1,4 @@
-//! Tells the user that a revocation waits for the confirmation of a restore.
+//! Warns that a revocation waits for the confirmation of a restore.
 
 use api::v1::ListFindingsRequest;
 use model::finding::Kind;

@@ -150,7 +150,7 @@ fn print_next_steps(
     if !is_rehearsal {
         app.output.print_note(
             "revocations and holds from after the restored state are lost: repeat them as soon as the node runs, \
-             and before you confirm, because it tells consumers that those versions are valid",
+             and before you confirm, because it reports those versions to consumers as valid",
         );
     }
     let config_path = config_path.display();
