@@ -1,102 +1,86 @@
 //! Findings about what a person who has left still owns or knows.
 
+use super::departure::Departure;
 use crate::{
     caps,
     finding::{Finding, Kind, derive::FindingSearch, sanitize_line},
-    resource::credential::ManagedSystem,
+    resource::credential::{Credential, ManagedSystem},
 };
 
 impl<'a> FindingSearch<'a> {
-    /// Working secrets that a person who has left still knows.
+    /// Secrets that may still work, and that a person who has left knows.
     pub(crate) fn secrets_exposed(self) -> impl Iterator<Item = Finding> + 'a {
-        let credentials = (!self.state.departures().is_empty()).then(|| self.state.credentials().values());
-        credentials.into_iter().flatten().filter_map(move |credential| {
-            let (departure, name) = (self.state.exposing_departure(credential)?, &credential.name);
-            let (status, next_step) = match credential.rotation {
-                Some(id) => (
-                    format!(
-                        "Rotation {id} is replacing it, so check that it finishes. If they have also \
-                         read its new value, another rotation follows."
-                    ),
-                    format!("revolve rotation get {id}"),
-                ),
-                None => (
-                    "No rotation is replacing it, so revoke it.".to_owned(),
-                    format!("revolve revoke {name} --reason REASON"),
-                ),
-            };
-            let text = format!(
-                "`{}` has left and knows a value of `{name}` that still works. {status}",
-                sanitize_line(&departure.owner)
-            );
-            Some(
-                Finding::new(
-                    Kind::SecretExposed,
-                    format!("credential/{name}"),
-                    departure.at,
-                    text,
-                    next_step,
-                )
-                .with_owners([self.selected_owner_of(name)?]),
-            )
-        })
-    }
-
-    /// The same for values that a restore has lost. A rotation does not end them, because Revolve no longer has them.
-    pub(crate) fn lost_secrets_exposed(self) -> impl Iterator<Item = Finding> + 'a {
-        let may_have_any = !self.state.departures().is_empty() && self.state.timeline_id() > 0;
-        let credentials = may_have_any.then(|| self.state.credentials().values()).into_iter().flatten();
-        credentials.filter_map(move |credential| {
-            let (name, mut readers) = (&credential.name, self.state.departed_readers(credential));
-            let (version, departure, loss) = readers
-                .find_map(|(version, departure)| Some((version, departure, self.state.open_loss_of(version)?)))?;
-            let text = format!(
-                "`{}` has left and knows version {} of `{name}`, which a restore has lost and which may still \
-                 work. Disable `{}` at the target, and then close finding {loss}.",
-                sanitize_line(&departure.owner),
-                version.number,
-                sanitize_line(&version.principal)
-            );
-            let object = format!("version/{name}@{}", version.number);
-            let next_step = format!("revolve finding close {loss} --reason REASON");
-            Some(
-                Finding::new(Kind::SecretExposed, object, departure.at, text, next_step)
-                    .with_owners([self.selected_owner_of(name)?]),
-            )
-        })
-    }
-
-    /// The secrets of targets and stores that were supplied by a person who has left.
-    pub(crate) fn admin_secrets_exposed(self) -> impl Iterator<Item = Finding> + 'a {
         let state = self.state;
-        let secrets = (!state.departures().is_empty()).then(|| state.supplied_secrets());
-        secrets.into_iter().flatten().filter_map(move |(system, supplier)| {
-            let departure = state.departure_of(supplier?)?;
-            let owners = match &system {
-                ManagedSystem::Target(name) => self.selected_owners_at(name)?,
-                ManagedSystem::Store(_) => self.selector.is_empty().then(Vec::new)?,
-            };
-            let (advice, next_step) = match state.credential_rotating_access(&system) {
-                Some(credential) => (
-                    format!("A rotation of `{}` replaces it.", credential.name),
-                    credential.rotation.map_or_else(
-                        || format!("revolve rotate {}", credential.name),
-                        |id| format!("revolve rotation get {id}"),
-                    ),
+        let findings = (!state.departures().is_empty()).then(move || {
+            let current = state.credentials().values().filter_map(move |it| self.known_value(it));
+            let supplied = state.supplied_secrets().filter_map(move |(system, supplier)| {
+                self.known_admin_secret(&system, state.departure_of(supplier?)?)
+            });
+            let restored =
+                (state.timeline_id() > 0).then(|| state.credentials().values()).into_iter().flatten();
+            current.chain(supplied).chain(restored.filter_map(move |it| self.known_lost_value(it)))
+        });
+        findings.into_iter().flatten()
+    }
+
+    fn known_value(self, credential: &'a Credential) -> Option<Finding> {
+        let (departure, name) = (self.state.exposing_departure(credential)?, &credential.name);
+        let (status, next_step) = match credential.rotation {
+            Some(id) => (
+                format!(
+                    "Rotation {id} is replacing it, so check that it finishes. If they have also \
+                     read its new value, another rotation follows."
                 ),
-                None => (
-                    "Replace it there, so that the old value no longer works.".to_owned(),
-                    format!("apply `{system}` with a new secret"),
+                format!("revolve rotation get {id}"),
+            ),
+            None => (
+                "No rotation is replacing it, so revoke it.".to_owned(),
+                format!("revolve revoke {name} --reason REASON"),
+            ),
+        };
+        let text = format!("has left and knows a value of `{name}` that still works. {status}");
+        let finding = secret_exposed(departure, format!("credential/{name}"), &text, next_step);
+        Some(finding.with_owners([self.selected_owner_of(name)?]))
+    }
+
+    /// A rotation does not end a value that a restore has lost, because Revolve no longer has it.
+    fn known_lost_value(self, credential: &'a Credential) -> Option<Finding> {
+        let (name, mut readers) = (&credential.name, self.state.departed_readers(credential));
+        let (version, departure, loss) = readers
+            .find_map(|(version, departure)| Some((version, departure, self.state.open_loss_of(version)?)))?;
+        let text = format!(
+            "has left and knows version {} of `{name}`, which a restore has lost and which may still work. \
+             Disable `{}` at the target, and then close finding {loss}.",
+            version.number,
+            sanitize_line(&version.principal)
+        );
+        let next_step = format!("revolve finding close {loss} --reason REASON");
+        let finding =
+            secret_exposed(departure, format!("version/{name}@{}", version.number), &text, next_step);
+        Some(finding.with_owners([self.selected_owner_of(name)?]))
+    }
+
+    fn known_admin_secret(self, system: &ManagedSystem, supplier: &Departure) -> Option<Finding> {
+        let owners = match system {
+            ManagedSystem::Target(name) => self.selected_owners_at(name)?,
+            ManagedSystem::Store(_) => self.selector.is_empty().then(Vec::new)?,
+        };
+        let (advice, next_step) = match self.state.credential_rotating_access(system) {
+            Some(credential) => (
+                format!("A rotation of `{}` replaces it.", credential.name),
+                credential.rotation.map_or_else(
+                    || format!("revolve rotate {}", credential.name),
+                    |id| format!("revolve rotation get {id}"),
                 ),
-            };
-            let text = format!(
-                "`{}` has left, and supplied the secret with which Revolve logs in to `{system}`. {advice}",
-                sanitize_line(&departure.owner)
-            );
-            let finding =
-                Finding::new(Kind::SecretExposed, system.to_string(), departure.at, text, next_step);
-            Some(finding.with_owners(owners))
-        })
+            ),
+            None => (
+                "Replace it there, so that the old value no longer works.".to_owned(),
+                format!("apply `{system}` with a new secret"),
+            ),
+        };
+        let text =
+            format!("has left, and supplied the secret with which Revolve logs in to `{system}`. {advice}");
+        Some(secret_exposed(supplier, system.to_string(), &text, next_step).with_owners(owners))
     }
 
     pub(crate) fn owners_gone(self) -> impl Iterator<Item = Finding> + 'a {
@@ -133,4 +117,10 @@ impl<'a> FindingSearch<'a> {
             ))
         })
     }
+}
+
+/// `text` continues a sentence that begins with the person's name.
+fn secret_exposed(departure: &Departure, object: String, text: &str, next_step: String) -> Finding {
+    let text = format!("`{}` {text}", sanitize_line(&departure.owner));
+    Finding::new(Kind::SecretExposed, object, departure.at, text, next_step)
 }

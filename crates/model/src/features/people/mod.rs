@@ -25,12 +25,5 @@ owned_tables! {
 
 pub(super) const FINDINGS: &[FindingSource] = &[
     (Kind::OwnerGone, |search| Box::new(search.owners_gone().chain(search.legacy_owners_gone()))),
-    (Kind::SecretExposed, |search| {
-        Box::new(
-            search
-                .secrets_exposed()
-                .chain(search.admin_secrets_exposed())
-                .chain(search.lost_secrets_exposed()),
-        )
-    }),
+    (Kind::SecretExposed, |search| Box::new(search.secrets_exposed())),
 ];
