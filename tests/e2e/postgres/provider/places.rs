@@ -165,7 +165,7 @@ async fn undeclared_standby_is_reported_and_severed_only_once_trusted() {
     let standby =
         stage.postgres.start_standby_at((standby_ip, stage.postgres.port()).into(), forwarder).await;
     let primary = stage.postgres.admin().await;
-    harness::eventually("the standby to report its progress", super::POLL_TIMEOUT, async || {
+    harness::eventually("the standby to report its progress", super::stage::POLL_TIMEOUT, async || {
         primary
             .query_opt("SELECT FROM pg_stat_replication WHERE replay_lsn IS NOT NULL", &[])
             .await
@@ -233,7 +233,7 @@ async fn an_undeclared_standby_of_a_standby_limits_the_proof() {
     let standby = stage.postgres.start_standby().await;
     let _cascading = standby.start_standby().await;
     stage.set_param("standbys", standby.address());
-    harness::eventually("the second standby to be named", super::POLL_TIMEOUT, async || {
+    harness::eventually("the second standby to be named", super::stage::POLL_TIMEOUT, async || {
         stage.provider().inspector().hidden_sessions().await.unwrap().is_some()
     })
     .await;

@@ -89,3 +89,20 @@ async fn lease_that_may_create_its_first_object_is_warned_about_definers() {
         assert_eq!(has_warning, is_warned, "{privilege}");
     }
 }
+
+#[tokio::test]
+async fn open_transaction_does_not_block_retirement() {
+    let stage = ProviderFixture::new().await;
+    let run = stage.alternating_rotation();
+    let stolen = stage.publish_version(&run, None, 1).await;
+    let attacker = stage.session(&stolen).await;
+    let (name, password) = (&stolen.login.principal, stolen.login.password());
+    attacker.batch_execute(&format!("BEGIN; ALTER ROLE {name} PASSWORD '{password}'")).await.unwrap();
+    let pid: i32 = attacker.query_one("SELECT pg_backend_pid()", &[]).await.unwrap().get(0);
+    let holder = format!("session {pid} of `{name}`");
+    let retirement = RotationContext { retiring: vec![stolen], ..run };
+    let message = expect_success(&stage.perform(Step::Retire, &retirement).await).to_owned();
+    assert!(message.contains(&holder), "{message}");
+    assert!(!is_session_alive(&attacker).await);
+    expect_success(&stage.perform(Step::ProveRefused, &retirement).await);
+}
