@@ -84,7 +84,8 @@ if grep -q in-use && [ -e keys/by-hand ]; then echo '{"answer":"live"}'; else ec
     for (probe, is_confirmed) in [(probe, false), (&checks_id, true)] {
         fs::write(programs.join("probe"), probe).unwrap();
         let plan = client.apply(v1::ApplyRequest { dry_run: true, ..request.clone() }).await.unwrap();
-        let has_warning = format!("{plan:?}").contains("does not confirm that the adopted value is the key `by-hand`");
+        let has_warning =
+            format!("{plan:?}").contains("does not confirm that the adopted value is the key `by-hand`");
         assert_eq!(has_warning, !is_confirmed, "{plan:?}");
     }
     client.apply(request).await.unwrap();
