@@ -1,6 +1,8 @@
 //! Changes of a key ring that only applications know. A revocation and its replacement do not wait for the archive, so a
 //! restored cluster learns of them only from an application that holds a newer key, or has dropped an older one.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::{ReplaySummary, losses::SKIPPED_VERSIONS};
@@ -96,8 +98,9 @@ impl Apply for ReportLostKey {
         // This does not activate a dropped key, because that has just been revoked.
         state.replay_activation(&(name.clone(), self.version));
         let mut summary = ReplaySummary::default();
+        state.recall_lost_current_version(name);
         state.reconcile_restored_credential(name, &mut summary);
-        state.record_losses(&mut summary);
+        state.record_losses(&mut summary, &BTreeMap::new());
         state.flush_and_rebuild_derived();
         Ok(CommandEffect::Changed)
     }
