@@ -95,7 +95,7 @@ impl<'a> SweptCredential<'a> {
                 Arc::new(credential.tools()),
                 WITHIN,
             );
-            login.principal = key.await.unwrap().id;
+            login.principal = found.await.unwrap().key.id;
             credential.current = Some(OpenedVersion { number: 0, login });
         } else {
             credential.add_version().await;
