@@ -89,7 +89,7 @@ impl<'a> SweptCredential<'a> {
                 access: sweep.access.clone(),
                 login: login.clone(),
             };
-            let key = workers::steps::find_adopted_key(
+            let found = workers::steps::find_adopted_key(
                 request,
                 sweep.strategy.clone(),
                 Arc::new(credential.tools()),
