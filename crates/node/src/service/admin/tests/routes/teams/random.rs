@@ -1,5 +1,5 @@
 //! Both teams perform random steps with their tokens and people. No step may change, stop or read anything of the other
-//! team. `REVOLVE_TEST_SEEDS=1-2000` selects other seeds.
+//! team. In the end, an admin moves an identity to the other team. `REVOLVE_TEST_SEEDS=1-2000` selects other seeds.
 
 use std::fmt::Debug;
 
@@ -26,6 +26,7 @@ async fn no_sequence_of_steps_by_one_team_touches_the_other() {
         let run = Run::perform(seed, |_| Vec::new()).await;
         assert!(run.violation.is_none(), "seed {seed}: {:?} after\n{}", run.violation, run.steps.join("\n"));
         accepted += run.steps.iter().filter(|step| step.ends_with(": ok")).count();
+        run.check_move_of_identity(seed).await;
     }
     assert!(accepted * 10 > seeds().count() * STEPS, "only {accepted} steps were accepted");
 }
@@ -113,6 +114,24 @@ impl Run {
             run.violation = run.violation.take().or_else(|| run.find_violation());
         }
         run
+    }
+
+    /// A store path stays with the old team, which the response and a finding must report.
+    async fn check_move_of_identity(&self, seed: u64) {
+        let state = self.state();
+        let Some(credential) = state.credentials().values().find(|row| !row.stores.is_empty()) else {
+            return;
+        };
+        let reported = || findings(&self.estate, model::finding::Kind::TeamsUnreviewed);
+        assert_eq!(reported(), [""; 0], "seed {seed}");
+        let new_team = TEAMS.into_iter().find(|team| owner(team) != owner_of(&state, credential)).unwrap();
+        let moved = team_identity(credential.identity.as_str(), new_team);
+        let warnings = notes(&self.estate.apply("admin", vec![moved]).await.unwrap());
+        for placement in &credential.stores {
+            let place = format!("`{}` in store `{}`", placement.path, placement.store);
+            assert!(warnings.contains(&place), "seed {seed}: {warnings}");
+        }
+        assert!(reported().contains(&format!("credential/{}", credential.name)), "seed {seed}");
     }
 
     fn state(&self) -> std::sync::Arc<State> {
