@@ -177,7 +177,8 @@ pub struct AdoptedSecret {
 }
 
 impl Credential {
-    fn has_placement(&self, placement: &SecretPlacement) -> bool {
+    #[must_use]
+    pub fn has_placement(&self, placement: &SecretPlacement) -> bool {
         self.stores.iter().any(|it| it.store == placement.store && it.path == placement.path)
     }
 }

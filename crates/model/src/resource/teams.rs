@@ -276,6 +276,14 @@ impl State {
             && !teams.iter().any(|team| team.includes(identity) && matches_any(&team.paths, path))
     }
 
+    /// Whether a secret of `identity` at `path` contradicts the store's teams. An owner that the store does not list may use
+    /// any path that no team has.
+    pub(crate) fn contradicts_team_paths(&self, store: &StoreName, identity: &Identity, path: &str) -> bool {
+        let is_concerned = |team: &TeamAccess| team.includes(identity) || matches_any(&team.paths, path);
+        self.is_outside_team_paths(store, identity, path)
+            && self.teams_at_store(store).iter().any(is_concerned)
+    }
+
     pub(super) fn identities_at(&self, target: &TargetName) -> impl Iterator<Item = &Identity> {
         let credentials = self.index.credentials_at(target).filter_map(|name| self.credentials().get(name));
         credentials.filter_map(|credential| self.identities().get(&credential.identity))

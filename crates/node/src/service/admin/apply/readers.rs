@@ -41,6 +41,7 @@ pub(super) fn add_notes(
             for credential in credentials {
                 notes.extend(lost_reader_warning(before, after, credential));
                 notes.extend(moved_credential_warnings(before, after, credential, &put.owner));
+                notes.extend(kept_store_warnings(before, credential));
             }
         }
     }
@@ -126,6 +127,20 @@ fn moved_credential_warnings(
                 credential.name
             )
         })
+    });
+    warnings.collect()
+}
+
+/// Names the secrets that a moved credential is still written to. Revolve does not know who may read them.
+fn kept_store_warnings(before: &State, credential: &Credential) -> Vec<String> {
+    let old = before.credentials().get(&credential.name);
+    let kept = credential.stores.iter().filter(|it| old.is_some_and(|old| old.has_placement(it)));
+    let warnings = kept.map(|it| {
+        format!(
+            "the readers of `{}` in store `{}` can still read credential `{}`: if they should not, change that \
+             `path` and rotate the credential",
+            it.path, it.store, credential.name
+        )
     });
     warnings.collect()
 }

@@ -385,6 +385,26 @@ async fn a_subscription_follows_the_owners_and_the_plan_names_the_readers() {
 }
 
 #[tokio::test]
+async fn a_credential_outside_its_teams_paths_is_a_finding_until_it_is_moved() {
+    let estate = two_teams().await;
+    // The store does not list the team `platform`.
+    for (team, path, is_reported) in [
+        ("shop", "shop/db", false),
+        ("billing", "shop/db", true),
+        ("platform", "shop/db", true),
+        ("platform", "other/db", false),
+        ("billing", "other/db", true),
+        ("billing", "billing/db", false),
+    ] {
+        let credential =
+            v1::Credential { identity: "shop".into(), ..login("shop-a", "erp", &[("vault", path)]) };
+        estate.apply("admin", vec![team_identity("shop", team), credential.into()]).await.unwrap();
+        let reported = findings(&estate, model::finding::Kind::TeamsUnreviewed);
+        assert_eq!(reported.len(), usize::from(is_reported), "{team} at {path}");
+    }
+}
+
+#[tokio::test]
 async fn a_pattern_covers_neither_a_break_glass_role_nor_the_narrower_pattern_of_another_team() {
     let estate = two_teams().await;
     let mut target = erp(&estate, "erp", &TEAMS);
