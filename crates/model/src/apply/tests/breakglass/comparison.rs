@@ -2,8 +2,13 @@
 
 use super::*;
 use crate::{
-    apply::tests::machine::credential,
+    apply::tests::{
+        machine::{credential, restore_params},
+        workers::backup,
+    },
+    command::ConfirmRestore,
     features::misuse::{AccountReport, RecordAccounts, WatchedAccount},
+    ledger::LedgerChainError,
     note::{Note, note},
     process::{
         attempt::UnfinishedStep,
@@ -99,6 +104,65 @@ fn access_for(login: &str) -> AccessComparison {
         may_be_from_rotation: false,
     }];
     AccessComparison { changes, ..Default::default() }
+}
+
+/// The life of a grant that gives the login `clerk` access.
+const LIFE: [fn(&mut Machine); 12] = [
+    |machine| drop(machine.ok(request())),
+    |machine| drop(machine.ok_by("bob", ApproveGrant { id: ID })),
+    |machine| perform(machine, &[Step::Prepare]),
+    |machine| {
+        let baseline = AccessBaseline::default();
+        observe(machine, Step::Install, GrantObservation::Baseline { baseline, warnings: Vec::new() });
+    },
+    |machine| perform(machine, &[Step::Install]),
+    |machine| drop(machine.ok(RevealGrant { id: ID })),
+    |machine| drop(machine.ok(end())),
+    |machine| perform(machine, &[Step::Retire]),
+    |machine| observe(machine, Step::Sever, GrantObservation::Compared(access_for("clerk"))),
+    |machine| perform(machine, &[Step::Sever]),
+    |machine| perform(machine, &[Step::ProveRefused]),
+    |machine| perform(machine, &[Step::Remove]),
+];
+/// How many steps of [`LIFE`] make the grant active.
+const UNTIL_ACTIVE: usize = 5;
+
+/// Restores a backup of the first `in_backup` steps of [`LIFE`], with a ledger of the first `in_ledger` steps.
+fn restored(in_backup: usize, in_ledger: usize) -> Machine {
+    let mut machine = Machine::alternating();
+    machine.ok(RaiseLevel { to: Level::SIXTH });
+    for step in &LIFE[..in_backup] {
+        step(&mut machine);
+    }
+    let saved = backup(&mut machine);
+    for step in &LIFE[in_backup..in_ledger] {
+        step(&mut machine);
+    }
+    let entries = machine.state.drain_ledger().into_iter().map(Ok::<_, LedgerChainError>);
+    machine.state = saved;
+    machine.state.restore(entries, &restore_params(machine.now)).unwrap();
+    machine.ok(ConfirmRestore { reason: "checked".into() });
+    machine
+}
+
+#[test]
+fn a_leftover_is_reported_once_wherever_the_backup_and_the_ledger_end() {
+    for in_ledger in UNTIL_ACTIVE..=LIFE.len() {
+        for in_backup in 0..=in_ledger {
+            let mut machine = restored(in_backup, in_ledger);
+            if grant(&machine).ended.is_none() {
+                machine.ok(end());
+            }
+            while let Some(step) = stage(&machine).step() {
+                if machine.state.baseline_for_step(&grant(&machine)).is_some() {
+                    observe(&mut machine, step, GrantObservation::Compared(access_for("clerk")));
+                }
+                perform(&mut machine, &[step]);
+            }
+            let recorded = machine.state.findings().values().filter(|it| it.kind == Kind::GrantLeftover);
+            assert_eq!(Vec::from_iter(recorded.map(|it| it.count)), [1], "{in_backup}, {in_ledger}");
+        }
+    }
 }
 
 #[test]
