@@ -74,7 +74,7 @@ fn describe_possible_losses(report: &RestoreReport) -> Vec<String> {
         ],
         (Some(until), Some(at)) if at > until => vec![
             format!(
-                "New values, tokens, declarations, leak incidents and audit records since {}.",
+                "New values, tokens, declarations, leak incidents, findings and audit records since {}.",
                 time_format::format_utc(until)
             ),
             format!(

@@ -239,7 +239,7 @@ impl State {
         // The time of a restore identifies its timeline, so it must advance even if the clock is behind the state.
         let mut now = self.counters.now.max(options.at).max(Time(self.timeline_id().saturating_add(1)));
         let mut tail = LastCommandEvents::default();
-        let saved_versions = self.versions().clone();
+        let (saved_versions, saved_grants) = (self.versions().clone(), self.grants().clone());
         for entry in entries {
             let entry = entry?;
             entry.verify_after(head)?;
@@ -273,6 +273,9 @@ impl State {
             self.reconcile_restored_credential(credential, &mut summary);
         }
         for id in affected.grants {
+            if let Some(grant) = self.grants().get(&id).cloned() {
+                self.report_leftovers(&grant, saved_grants.get(&id).map_or(0, |it| it.leftovers().len()));
+            }
             self.reconcile_restored_grant(id, &mut summary);
         }
         self.record_losses(&mut summary, &affected.declared_by);

@@ -7,6 +7,8 @@
 //! - A credential's idle user whose password may have been set is disabled, unless an application may need it.
 //! - Whatever gives access to a login that Revolve does not manage for the grant's team is a leftover. So are such an idle
 //!   user that stays enabled, and a user that cannot be removed. Each is a critical finding.
+//! - A restore reports the leftovers that only the ledger has. It may lose a reveal, so an unrevealed grant from before it is
+//!   compared too.
 //! - A login that a rotation has enabled or given a password during the grant is no leftover, whichever team it belongs to.
 
 use std::collections::BTreeSet;
@@ -121,6 +123,10 @@ impl Grant {
         self.history.get_or_insert_default()
     }
 
+    pub(crate) fn leftovers(&self) -> &[Note] {
+        self.history.as_ref().map_or(&[], |history| &history.leftovers)
+    }
+
     fn was_handed_out(&self) -> bool {
         let has_failed = matches!(self.ended, Some((GrantEnd::ActivationFailed, _)));
         self.revealed.is_some() || self.opened_at().is_some() || (self.lease.is_some() && !has_failed)
@@ -133,11 +139,14 @@ impl State {
     pub fn baseline_for_step(&self, grant: &Grant) -> Option<AccessBaseline> {
         let level = self.levels().get(&0).filter(|row| row.level >= Level::SIXTH)?;
         let history = grant.history.as_deref();
+        let may_have_lost_reveal =
+            grant.requested.0 <= self.timeline_id() && history.is_some_and(|it| it.baseline.is_some());
+        let may_be_used = grant.was_handed_out() || may_have_lost_reveal;
         // An envelope gets no baseline: it may stay sealed for years, so most changes would not be its holders'. A grant
         // that has evidence was installed before, and is being renewed.
         let is_due = match grant.stage.step() {
             Some(Step::Install) => grant.evidence.is_none() && grant.envelope.is_none(),
-            Some(Step::Sever) => grant.was_handed_out() && history.is_none_or(|it| it.compared_at.is_none()),
+            Some(Step::Sever) => may_be_used && history.is_none_or(|it| it.compared_at.is_none()),
             Some(_) | None => false,
         };
         if !is_due || grant.may.is_some() {
@@ -346,12 +355,16 @@ impl State {
     }
 
     fn record_leftovers(&mut self, grant: &mut Grant, found: Vec<Note>) {
+        let reported = grant.leftovers().len();
+        add_lines(&mut grant.history_mut().leftovers, found);
+        self.report_leftovers(grant, reported);
+    }
+
+    /// Records a finding for each leftover after the first `reported`.
+    pub(crate) fn report_leftovers(&mut self, grant: &Grant, reported: usize) {
         let (id, target) = (grant.id, grant.target.clone());
         let identity = grant.lease.as_ref().map(|lease| lease.identity.clone());
-        let leftovers = &mut grant.history_mut().leftovers;
-        let known = leftovers.len();
-        add_lines(leftovers, found);
-        for (index, leftover) in leftovers.iter().enumerate().skip(known) {
+        for (index, leftover) in grant.leftovers().iter().enumerate().skip(reported) {
             // Every lease that was active at the time sees the same change.
             let is_same = |it: &RecordedFinding| {
                 it.kind == Kind::GrantLeftover
