@@ -118,7 +118,11 @@ fn unmanaged_password(team: &str) -> String {
 /// subscribes to the shared target, a target `erp-TEAM` of its own on that server, and the unmanaged login `job-TEAM`.
 async fn two_teams() -> Estate {
     let estate = Estate::start_empty(TestNode::upgraded).await;
-    let paths = |team: &str| v1::TeamAccess { paths: vec![format!("{team}/*")], ..Default::default() };
+    // Billing's part of `shared/` lies within shop's.
+    let paths = |team: &str| {
+        let shared = if team == "shop" { "shared/*" } else { "shared/billing/*" };
+        v1::TeamAccess { paths: vec![format!("{team}/*"), shared.into()], ..Default::default() }
+    };
     let vault = v1::Store { teams: entries(&TEAMS, paths), ..estate.store("vault", "vault", VAULT_TOKEN) };
     let mut resources = vec![erp(&estate, "erp", &TEAMS).into(), vault.into(), sign_in(&estate).into()];
     for team in TEAMS {
@@ -421,6 +425,27 @@ async fn a_pattern_covers_neither_a_break_glass_role_nor_the_narrower_pattern_of
         assert_refused(declare(user).await, "without its current password");
     }
     declare("shop-a").await.unwrap();
+}
+
+#[tokio::test]
+async fn a_path_belongs_to_the_team_with_the_longest_pattern() {
+    let estate = two_teams().await;
+    let declare = |team: &str, path: &str| {
+        let credential = v1::Credential {
+            identity: team.into(),
+            ..login(&format!("{team}-a"), "erp", &[("vault", path)])
+        };
+        vec![team_identity(team, team), credential.into()]
+    };
+    // Some stores ignore case.
+    for path in ["shared/billing/etl", "shared/Billing/etl"] {
+        assert_refused(
+            estate.apply("shop-ci", declare("shop", path)).await,
+            "that path to the team's `paths`",
+        );
+    }
+    estate.apply("shop-ci", declare("shop", "shared/etl")).await.unwrap();
+    estate.apply("billing-ci", declare("billing", "shared/billing/etl")).await.unwrap();
 }
 
 #[tokio::test]

@@ -283,7 +283,8 @@ impl Run {
     }
 
     fn credential(&mut self, team: &str, target: &str) -> v1::Credential {
-        let (name, path) = (self.credential_name(), self.name(&["#/a", "#/b", "#/../billing/a"]));
+        let (name, path) =
+            (self.credential_name(), self.name(&["#/a", "#/b", "#/../billing/a", "shared/#/a"]));
         let stores = self.chance(0.4).then_some(("vault", &*path));
         let mut credential =
             v1::Credential { identity: team.into(), ..login(&name, target, stores.as_slice()) };
