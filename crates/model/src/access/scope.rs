@@ -307,7 +307,7 @@ impl ScopeCheck<'_> {
         self.state.stores().get(store)?;
         let teams = self.state.teams_at_store(store);
         match self.own_entries(&teams, identity, &format!("store `{store}`")) {
-            Ok(own) if own.iter().any(|team| matches_any(&team.paths, path)) => None,
+            Ok(own) if own.iter().any(|team| team.may_write_to(path, &teams)) => None,
             Ok(_) => Some(format!(
                 "writes to `{path}` in store `{store}`: {}",
                 self.advice("that path to the team's `paths`")

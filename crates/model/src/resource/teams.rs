@@ -99,16 +99,23 @@ impl TeamAccess {
         if self.has_every_user() {
             return true;
         }
-        let Some(own) = self.claim_to(user) else { return false };
+        let Some(own) = longest_match(&self.users, user) else { return false };
         let is_contested = break_glass_roles.iter().any(|role| role == user)
-            || teams.iter().any(|team| team.claim_to(user) > Some(own));
+            || teams.iter().any(|team| longest_match(&team.users, user) > Some(own));
         own == usize::MAX || !is_contested
     }
 
-    /// The length of the longest pattern that matches `user`, or `usize::MAX` if the name itself is listed.
-    fn claim_to(&self, user: &str) -> Option<usize> {
-        let matching = self.users.iter().filter(|pattern| matches_pattern(pattern, user));
-        matching.map(|pattern| if pattern == user { usize::MAX } else { pattern.len() }).max()
+    /// Whether the team may write to `path`. A pattern other than `*` leaves out the paths that one of the store's `teams`
+    /// claims more narrowly. That comparison ignores case, because some stores do.
+    pub(crate) fn may_write_to(&self, path: &str, teams: &[Self]) -> bool {
+        if self.paths.iter().any(|pattern| pattern == EVERYTHING) {
+            return true;
+        }
+        let claim = |team: &Self| {
+            let patterns = Vec::from_iter(team.paths.iter().map(|pattern| pattern.to_ascii_lowercase()));
+            longest_match(&patterns, &path.to_ascii_lowercase())
+        };
+        matches_any(&self.paths, path) && teams.iter().map(claim).max() <= Some(claim(self))
     }
 
     fn check(&self, kind: ResourceKind) -> Result<(), Refusal> {
@@ -173,6 +180,12 @@ pub(crate) fn matches_pattern(pattern: &str, name: &str) -> bool {
         Some(prefix) => name.starts_with(prefix) && !name.contains("..") && !name.contains('%'),
         None => name == pattern,
     }
+}
+
+/// The length of the longest pattern that matches `name`, or `usize::MAX` if the name itself is listed.
+fn longest_match(patterns: &[String], name: &str) -> Option<usize> {
+    let matching = patterns.iter().filter(|pattern| matches_pattern(pattern, name));
+    matching.map(|pattern| if pattern == name { usize::MAX } else { pattern.len() }).max()
 }
 
 impl Apply for SetTeams {
@@ -273,7 +286,7 @@ impl State {
     pub fn is_outside_team_paths(&self, store: &StoreName, identity: &Identity, path: &str) -> bool {
         let teams = self.teams_at_store(store);
         !teams.is_empty()
-            && !teams.iter().any(|team| team.includes(identity) && matches_any(&team.paths, path))
+            && !teams.iter().any(|team| team.includes(identity) && team.may_write_to(path, &teams))
     }
 
     /// Whether a secret of `identity` at `path` contradicts the store's teams. An owner that the store does not list may use
