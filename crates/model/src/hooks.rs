@@ -51,6 +51,7 @@ pub(crate) enum CoreEvent<'a> {
     Restored {
         has_loss: bool,
     },
+    RestoreConfirmed,
     IdentityRemoved(&'a IdentityName),
     /// The identity's new `authentication` may exclude a workload that has already authenticated.
     AuthenticationNarrowed {
@@ -131,6 +132,7 @@ pub(crate) fn announce(state: &mut State, event: CoreEvent<'_>) {
             state.discard_unconfirmed_streaks();
         }
         CoreEvent::Restored { has_loss } => after_restore(state, has_loss),
+        CoreEvent::RestoreConfirmed => state.rotate_after_restore(),
         CoreEvent::IdentityRemoved(identity) => after_identity_removed(state, identity),
         CoreEvent::AuthenticationNarrowed { identity, actor } => state.end_gate_sessions_of(identity, actor),
         CoreEvent::TargetRemoved(target) => state.remove_accounts(target),

@@ -216,6 +216,7 @@ impl Apply for ConfirmRestore {
         }
         state.flush_and_rebuild_derived();
         state.reevaluate_deferrals();
+        hooks::announce(state, CoreEvent::RestoreConfirmed);
         Ok(CommandEffect::Changed)
     }
 }

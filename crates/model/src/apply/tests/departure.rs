@@ -10,8 +10,9 @@ use super::{
 use crate::{
     access::{scope::ChangeScope, token::Role},
     command::{
-        CloseFinding, IssueToken, PauseSchedule, PutCredential, PutStore, PutTarget, RaiseLevel,
-        RecordDeparture, RecordSecretRead, ReleaseCredential, RemoveStore, RemoveTarget, ResumeSchedule,
+        CloseFinding, ConfirmRestore, IssueToken, PauseSchedule, PutCredential, PutStore, PutTarget,
+        RaiseLevel, RecordDeparture, RecordSecretRead, ReleaseCredential, RemoveStore, RemoveTarget,
+        ResumeSchedule,
     },
     finding::Kind,
     level::Level,
@@ -120,6 +121,24 @@ fn the_end_of_a_pause_starts_the_rotation_of_a_departure() {
         } else {
             machine.ok(ResumeSchedule { name: name("nightly") });
         }
+        let id = machine.credential().rotation.unwrap();
+        assert_eq!(machine.rotation(id).cause, RotationCause::Departure);
+    }
+}
+
+#[test]
+fn the_confirmation_of_a_restore_starts_the_rotation_of_a_departure() {
+    for leaves_first in [false, true] {
+        let mut machine = machine();
+        read(&mut machine, 1);
+        let backup = super::workers::backup(&mut machine);
+        if leaves_first {
+            leave(&mut machine, "ada");
+        }
+        machine.state = super::workers::restored(backup, &mut machine);
+        leave(&mut machine, "ada");
+        assert_eq!(machine.credential().rotation, None);
+        machine.ok(ConfirmRestore { reason: "checked".into() });
         let id = machine.credential().rotation.unwrap();
         assert_eq!(machine.rotation(id).cause, RotationCause::Departure);
     }

@@ -29,6 +29,7 @@ use crate::{
     },
     refusal::{Code, Refusal},
     resource::credential::{Credential, Version, VersionState},
+    restore::ReplacementDoubt,
     stored,
     table::Row,
     time::Time,
@@ -385,6 +386,18 @@ impl State {
                 .any(|version| version.principal == user && Some(version.number) <= credential.current)
         };
         matches!(credential.strategy.usernames()[..], [one, other] if was_rotated(one) != was_rotated(other))
+    }
+
+    /// Starts the rotations that an unconfirmed restore has held back. If applications have a newer value that the restore
+    /// has lost, a person chooses the moment.
+    pub(crate) fn rotate_after_restore(&mut self) {
+        let exposed = self.credentials().values().filter(|it| {
+            self.exposing_departure(it).is_some()
+                && self.replacement_doubt(&it.name) != Some(ReplacementDoubt::Lost)
+        });
+        for name in Vec::from_iter(exposed.map(|it| it.name.clone())) {
+            self.rotate_after_pause(&name);
+        }
     }
 
     /// Starts the rotation that a pause has held back. An open rotation keeps its overlap, and does this when it settles.
