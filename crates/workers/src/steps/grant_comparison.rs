@@ -103,6 +103,10 @@ pub(super) async fn compare(
             comparison.not_compared.push(
                 "users, memberships and privileges, because they were not recorded at the start".to_owned(),
             );
+            // Leases are left out, because each one that spans an upgrade would raise a critical finding.
+            if !grant.id.is_lease() {
+                comparison.changes.push(unchecked("the users and privileges were not recorded at the start"));
+            }
         }
         let mut changes = list_changes(grant, baseline, report);
         if changes.iter().any(|change| !change.beneficiaries.is_empty()) {
@@ -127,13 +131,18 @@ pub(super) async fn compare(
 
 /// The result of a comparison that keeps failing.
 pub(super) fn failure(fault: &Fault) -> GrantObservation {
-    let changes = vec![AccessChange {
-        description: format!("Revolve could not check what was changed ({})", fault.message),
+    let changes = vec![unchecked(&fault.message)];
+    GrantObservation::Compared(AccessComparison { changes, ..AccessComparison::default() })
+}
+
+/// Anyone may have gained access unnoticed, so this change counts as a leftover.
+fn unchecked(reason: &str) -> AccessChange {
+    AccessChange {
+        description: format!("Revolve could not check what was changed ({reason})"),
         advice: "check the target's log".to_owned(),
         beneficiaries: vec![ANYONE.to_owned()],
         may_be_from_rotation: false,
-    }];
-    GrantObservation::Compared(AccessComparison { changes, ..AccessComparison::default() })
+    }
 }
 
 /// Two reports are comparable only if both are the provider's own, or both are lists of logins.

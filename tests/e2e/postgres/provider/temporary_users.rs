@@ -3,13 +3,16 @@
 use harness::eventually;
 use model::{
     name::GrantId,
-    process::attempt::{FailureClass, Step, StepOutcome},
+    process::{
+        attempt::{FailureClass, Step, StepOutcome, UnfinishedStep},
+        grant::{AccessBaseline, GrantObservation},
+    },
     sealed::associated,
     time::Time,
 };
 use provider_sdk::{Login, Requirements};
 use secrecy::SecretString;
-use workers::task::{GrantContext, OpenedVersion};
+use workers::task::{ComparisonContext, GrantContext, OpenedVersion};
 
 use super::stage::{POLL_TIMEOUT, ProviderFixture, expect_success, failure_class, is_session_alive};
 
@@ -34,6 +37,41 @@ async fn check_names_a_database_of_a_break_glass_role_that_is_closed_to_the_admi
     assert_eq!(list_fixes().await, [fix]);
     admin.batch_execute(fix).await.unwrap();
     assert_eq!(list_fixes().await, [""; 0]);
+}
+
+#[tokio::test]
+async fn a_grant_without_a_baseline_may_have_given_anyone_access() {
+    let stage = ProviderFixture::new().await;
+    let mut grant = GrantContext {
+        id: GrantId(7),
+        role: "orders".into(),
+        permissions: None,
+        is_confined: false,
+        login: Some(Login::new("revolve_bg_7_test", SecretString::from("of-the-temporary-user"))),
+        valid_until: Time(4_000_000_000_000),
+        accepted: None,
+        relies_on_other_lease: false,
+        comparison: None,
+        may_keep_user: false,
+    };
+    for step in [Step::Install, Step::Retire] {
+        expect_success(&stage.perform_grant_step(step, &grant).await);
+    }
+    let mut baseline = AccessBaseline::default();
+    let changes = loop {
+        grant.comparison = Some(ComparisonContext { baseline, values: Vec::new() });
+        let outcome = stage.perform_grant_step(Step::Sever, &grant).await;
+        let StepOutcome::Unfinished(UnfinishedStep::Grant(observation)) = outcome else {
+            panic!("{outcome:?}")
+        };
+        match *observation {
+            GrantObservation::Baseline { baseline: with_logins, .. } => baseline = with_logins,
+            GrantObservation::Compared(comparison) => break comparison.changes,
+            GrantObservation::UserKept { reason } => panic!("{reason}"),
+        }
+    };
+    let unchecked = changes.iter().find(|it| it.description.contains("not recorded at the start"));
+    assert!(unchecked.is_some_and(|it| !it.beneficiaries.is_empty()), "{changes:?}");
 }
 
 #[tokio::test]
