@@ -180,6 +180,9 @@ fn an_admin_secret_is_exposed_from_its_suppliers_departure_until_another_is_appl
     leave(&mut machine, "carol");
     assert_eq!(exposed(&machine), [""; 0]);
     leave(&mut machine, "Eve");
+    for finding in findings_of(&machine, Kind::SecretExposed) {
+        assert_eq!(finding.text.contains("rotate the credentials in"), finding.object == "store/vault");
+    }
     for (secret, expected) in [(None, vec!["store/vault", "target/db"]), (Some(4), vec![])] {
         machine.ok_with_token("bob", db(secret));
         machine.ok_with_token("bob", vault(secret));

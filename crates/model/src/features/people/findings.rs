@@ -78,8 +78,15 @@ impl<'a> FindingSearch<'a> {
                 format!("apply `{system}` with a new secret"),
             ),
         };
-        let text =
-            format!("has left, and supplied the secret with which Revolve logs in to `{system}`. {advice}");
+        let readable = match system {
+            ManagedSystem::Target(_) => "",
+            ManagedSystem::Store(_) => {
+                " Then rotate the credentials in that store, because they may have read them."
+            }
+        };
+        let text = format!(
+            "has left, and supplied the secret with which Revolve logs in to `{system}`. {advice}{readable}"
+        );
         Some(secret_exposed(supplier, system.to_string(), &text, next_step).with_owners(owners))
     }
 
