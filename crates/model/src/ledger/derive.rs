@@ -92,7 +92,13 @@ impl State {
         }
         for (id, old) in self.take_previous_rows::<Grant>() {
             let old = old.as_deref();
-            let new = self.grants().get(&id).filter(|new| old.is_none_or(|old| old.stage != new.stage));
+            // A restore must not allow a second reveal. A lease has only the one in the response to its request.
+            let records_reveal = self.level() >= Level::SIXTH && !id.is_lease();
+            let new = self.grants().get(&id).filter(|new| {
+                old.is_none_or(|old| {
+                    old.stage != new.stage || (records_reveal && old.revealed != new.revealed)
+                })
+            });
             facts.extend(new.map(|new| LedgerFact::Grant(Box::new(without_secret(new)))));
             let old_value = old.and_then(|old| old.sealed.as_ref());
             hooks::add_ledger_facts(self, LedgerPoint::Value(LeakSubject::Grant(id), old_value), &mut facts);

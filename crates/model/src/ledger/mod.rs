@@ -155,7 +155,7 @@ pub enum LedgerFact {
     },
     /// A revocation was created, or a hold was lifted.
     Revocation(Revocation),
-    /// A grant was requested or changed its stage.
+    /// A grant was requested or changed its stage. From feature level 6 on, its reveal is recorded too.
     Grant(Box<Grant>),
     TokenRevoked(TokenName),
     Removed {

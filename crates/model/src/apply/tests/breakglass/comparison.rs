@@ -146,6 +146,12 @@ fn restored(in_backup: usize, in_ledger: usize) -> Machine {
 }
 
 #[test]
+fn a_restore_allows_no_second_reveal() {
+    restored(UNTIL_ACTIVE, UNTIL_ACTIVE).ok(RevealGrant { id: ID });
+    restored(UNTIL_ACTIVE, UNTIL_ACTIVE + 1).refused(Code::AlreadyRevealed, RevealGrant { id: ID });
+}
+
+#[test]
 fn a_leftover_is_reported_once_wherever_the_backup_and_the_ledger_end() {
     for in_ledger in UNTIL_ACTIVE..=LIFE.len() {
         for in_backup in 0..=in_ledger {
