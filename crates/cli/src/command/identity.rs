@@ -237,8 +237,8 @@ pub async fn run_owner(app: &App, verb: OwnerCommand) -> CommandResult {
     }
     if !response.kept_tokens.is_empty() {
         app.output.print_note(&format!(
-            "left alone as machine or spare tokens: {}; if `{owner}` holds one, have an admin run \
-             `revolve token revoke NAME`",
+            "tokens that keep working: {}; a departure revokes no machine or spare tokens, and a team's tokens \
+             only from feature level 6 on: if `{owner}` holds one, have an admin run `revolve token revoke NAME`",
             response.kept_tokens.join(", ")
         ));
     }

@@ -304,3 +304,12 @@ fn no_token_acts_for_a_dissolved_team() {
     machine.ok(RecordDeparture { owner: "payments".into(), has_left: false, reason: "a mistake".into() });
     assert!(may_change_orders(&machine, "shared"));
 }
+
+#[test]
+fn the_token_of_a_dissolved_team_is_listed_as_valid_below_level_6() {
+    let mut machine = Machine::with_target();
+    machine.ok(RaiseLevel { to: Level::FIFTH });
+    machine.ok(IssueToken { owners: vec!["payments".into()], ..token("own", Role::Operator) });
+    leave(&mut machine, "payments");
+    assert_eq!(machine.state.tokens_of_owner("payments").len(), 1);
+}

@@ -32,16 +32,13 @@ impl DepartedPerson {
         let belongs_to_leaver = |token: &&Token| {
             token.is_live(state.now())
                 && (self.acted_as(state, &token.principal, token.issued)
-                    || self.is_last_owner_of(state, token))
+                    || (state.level() >= Level::SIXTH && self.is_last_owner_of(state, token)))
         };
         state.tokens().values().filter(belongs_to_leaver).collect()
     }
 
     /// Whether the token is limited to the leaver, such as a dissolved team, and to no owner who remains.
     fn is_last_owner_of(&self, state: &State, token: &Token) -> bool {
-        if state.level() < Level::SIXTH {
-            return false;
-        }
         let is_leaver = |owner: &str| self.names.iter().any(|name| is_same_name(name, owner));
         token.owners.iter().any(|owner| is_leaver(owner))
             && token.owners.iter().all(|owner| is_leaver(owner) || state.has_left(owner))
@@ -53,9 +50,12 @@ impl State {
     /// that are limited to this owner. Tokens that workloads obtained by exchanging a proof are excluded.
     #[must_use]
     pub fn tokens_of_owner(&self, owner: &str) -> Vec<&Token> {
-        let mut tokens = self.resolve_leaver(owner, self.directory_user_known_as(owner)).live_tokens(self);
-        tokens.retain(|token| !token.is_exchanged_by_workload());
-        tokens
+        let leaver = self.resolve_leaver(owner, self.directory_user_known_as(owner));
+        let valid =
+            self.tokens().values().filter(|it| it.is_live(self.now()) && !it.is_exchanged_by_workload());
+        valid
+            .filter(|it| leaver.acted_as(self, &it.principal, it.issued) || leaver.is_last_owner_of(self, it))
+            .collect()
     }
 
     pub(super) fn live_tokens_of(&self, principal: &str) -> Vec<&Token> {
