@@ -10,8 +10,9 @@ use super::{
 use crate::{
     access::{scope::ChangeScope, token::Role},
     command::{
-        CloseFinding, IssueToken, PauseSchedule, PutCredential, PutStore, PutTarget, RaiseLevel,
-        RecordDeparture, RecordSecretRead, ReleaseCredential, RemoveStore, RemoveTarget, ResumeSchedule,
+        CloseFinding, ConfirmRestore, IssueToken, PauseSchedule, PutCredential, PutStore, PutTarget,
+        RaiseLevel, RecordDeparture, RecordSecretRead, ReleaseCredential, RemoveStore, RemoveTarget,
+        ResumeSchedule,
     },
     finding::Kind,
     level::Level,
@@ -125,6 +126,24 @@ fn the_end_of_a_pause_starts_the_rotation_of_a_departure() {
     }
 }
 
+#[test]
+fn the_confirmation_of_a_restore_starts_the_rotation_of_a_departure() {
+    for leaves_first in [false, true] {
+        let mut machine = machine();
+        read(&mut machine, 1);
+        let backup = super::workers::backup(&mut machine);
+        if leaves_first {
+            leave(&mut machine, "ada");
+        }
+        machine.state = super::workers::restored(backup, &mut machine);
+        leave(&mut machine, "ada");
+        assert_eq!(machine.credential().rotation, None);
+        machine.ok(ConfirmRestore { reason: "checked".into() });
+        let id = machine.credential().rotation.unwrap();
+        assert_eq!(machine.rotation(id).cause, RotationCause::Departure);
+    }
+}
+
 fn db(secret: Option<u8>) -> PutTarget {
     PutTarget { admin: secret.map(sealed), ..target("db") }
 }
@@ -161,6 +180,9 @@ fn an_admin_secret_is_exposed_from_its_suppliers_departure_until_another_is_appl
     leave(&mut machine, "carol");
     assert_eq!(exposed(&machine), [""; 0]);
     leave(&mut machine, "Eve");
+    for finding in findings_of(&machine, Kind::SecretExposed) {
+        assert_eq!(finding.text.contains("rotate the credentials in"), finding.object == "store/vault");
+    }
     for (secret, expected) in [(None, vec!["store/vault", "target/db"]), (Some(4), vec![])] {
         machine.ok_with_token("bob", db(secret));
         machine.ok_with_token("bob", vault(secret));
@@ -281,4 +303,13 @@ fn no_token_acts_for_a_dissolved_team() {
 
     machine.ok(RecordDeparture { owner: "payments".into(), has_left: false, reason: "a mistake".into() });
     assert!(may_change_orders(&machine, "shared"));
+}
+
+#[test]
+fn the_token_of_a_dissolved_team_is_listed_as_valid_below_level_6() {
+    let mut machine = Machine::with_target();
+    machine.ok(RaiseLevel { to: Level::FIFTH });
+    machine.ok(IssueToken { owners: vec!["payments".into()], ..token("own", Role::Operator) });
+    leave(&mut machine, "payments");
+    assert_eq!(machine.state.tokens_of_owner("payments").len(), 1);
 }
