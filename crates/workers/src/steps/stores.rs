@@ -351,14 +351,15 @@ async fn repair_drift(
         ))));
     }
     let write = store.replace(&placement.path, stored, &bundle);
-    match write_if_safe(published, tools, drift, repair_mode, write).await? {
-        StoreStatus::Repaired(_) if stored.data.is_none() => Ok(StoreStatus::Repaired(format!(
+    let status = write_if_safe(published, tools, drift, repair_mode, write).await?;
+    if matches!(status, StoreStatus::Repaired(_)) && stored.data.is_none() {
+        return Ok(StoreStatus::Repaired(format!(
             "it was missing or empty, and now has version {} with only Revolve's keys: if it was deleted, restore its \
              other keys and check its address",
             published.version.number
-        ))),
-        status => Ok(status),
+        )));
     }
+    Ok(status)
 }
 
 /// Like [`repair_drift`], for a store whose secrets hold a single value each.

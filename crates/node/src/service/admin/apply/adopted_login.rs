@@ -153,8 +153,7 @@ async fn try_password(
     if is_issued {
         let login = Login::new(&adopt.username, password.clone());
         let probe_request = LoginProbeRequest { target: target.clone(), access: access.clone(), login };
-        let tools = Arc::clone(&call.context.tools);
-        let strategy = put.strategy.clone();
+        let (tools, strategy) = (Arc::clone(&call.context.tools), put.strategy.clone());
         let found =
             workers::steps::find_adopted_key(probe_request, strategy, tools, KEY_ADOPTION_TIMEOUT).await;
         is_assumed = found.as_ref().is_ok_and(|it| it.is_assumed);
@@ -170,8 +169,8 @@ async fn try_password(
         }
     }
     let mut refusals = Vec::new();
-    for username in &principals {
-        let login = Login::new(username, password.clone());
+    for username in principals {
+        let login = Login::new(&username, password.clone());
         let probe_request = LoginProbeRequest { target: target.clone(), access: access.clone(), login };
         let tools = Arc::clone(&call.context.tools);
         let probe =
@@ -185,19 +184,14 @@ async fn try_password(
                 let misnamed =
                     LoginProbeRequest { login: Login::new(UNKNOWN_KEY, password), ..probe_request };
                 let is_assumed = is_assumed && !is_refused(call, misnamed, deadline).await;
-                return LoginResult::Accepted { username: username.clone(), times, rights, is_assumed };
+                return LoginResult::Accepted { username, times, rights, is_assumed };
             }
             (Liveness::Live, _) => {
                 let needs_proof = !is_issued && call.is_limited(state);
                 if needs_proof && !refuses_wrong_password(call, probe_request, deadline).await {
-                    return LoginResult::AcceptedWithoutProof(username.clone());
+                    return LoginResult::AcceptedWithoutProof(username);
                 }
-                return LoginResult::Accepted {
-                    username: username.clone(),
-                    times,
-                    rights: Ok(None),
-                    is_assumed,
-                };
+                return LoginResult::Accepted { username, times, rights: Ok(None), is_assumed };
             }
             (Liveness::Refused | Liveness::Absent, reason) => refusals.push(reason),
             (Liveness::Unknown, reason) if is_issued => return LoginResult::Unmatched(reason),
