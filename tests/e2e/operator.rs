@@ -32,4 +32,8 @@ async fn the_operator_is_safe_for_existing_applications() {
         Box::pin(other_tools::a_missing_probe_and_the_keys_of_a_deleted_secret_are_named(&world)),
     );
     delivery::the_only_password_waits_for_a_killed_operator(&mut world).await;
+    Box::pin(overlap::the_old_login_outlasts_an_operator_that_is_killed_after_it_has_acknowledged(
+        &mut world,
+    ))
+    .await;
 }

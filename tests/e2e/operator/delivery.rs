@@ -87,7 +87,7 @@ pub async fn the_only_password_waits_for_a_killed_operator(world: &mut World) {
         assert!(metrics.contains(line), "{line}\n{metrics}");
     }
 
-    world.operator.take().unwrap().kill();
+    world.kill_operator();
     let app = world.existing_app("alone");
     let rotation = app.start_rotation().await;
     app.wait_for_rotation(&rotation, |it| {
@@ -95,7 +95,6 @@ pub async fn the_only_password_waits_for_a_killed_operator(world: &mut World) {
     })
     .await;
     assert!(app.has_first_login().await);
-    world.api.call("DELETE", "/apis/coordination.k8s.io/v1/namespaces/revolve/leases/revolve-operator");
     world.start_operator();
     let app = world.existing_app("alone");
     app.wait_for_rotation(&rotation, |it| it.stage == "settled").await;

@@ -1,6 +1,7 @@
 //! A binding that has acknowledged keeps the old login working if its pods lose the new one during the overlap.
 
 use chrono::{SecondsFormat, Utc};
+use harness::stage::SingleNode;
 use serde_json::json;
 
 use super::world::{App, FIRST_PASSWORD, World, next_second, wait_for};
@@ -37,6 +38,41 @@ pub async fn a_failure_after_the_acknowledgement_keeps_the_old_login(world: &Wor
         app.wait_for_rotation(&rotation, |it| it.stage == "settled").await;
         assert!(!app.has_first_login().await, "{name}");
     }
+}
+
+pub async fn the_old_login_outlasts_an_operator_that_is_killed_after_it_has_acknowledged(world: &mut World) {
+    let app = world.app("unwatched", 2).await;
+    app.create_secret(&json!({}));
+    app.deploy("orders", &json!({})).await;
+    app.bind(&json!({}));
+    app.wait_for_binding("have version 1").await;
+    let declare_batch = |is_required: bool| {
+        let spec =
+            format!("owner: team, required: {is_required}, subscription: {{credentials: [unwatched]}}");
+        SingleNode::apply("Consumer", "batch", &spec)
+    };
+    world.node.run(&declare_batch(true));
+    let rotation = app.start_rotation().await;
+    app.replace_pod("orders", 1, 2).await;
+    app.wait_for_rotation(&rotation, |it| it.waiting_for == ["batch"]).await;
+
+    world.kill_operator();
+    let app = world.existing_app("unwatched");
+    sync(&app, "unwatched_a", FIRST_PASSWORD).await;
+    app.add_replica("orders", 3).await;
+    app.delete("pods/orders-2");
+    world.node.run(&declare_batch(false));
+    app.wait_for_rotation(&rotation, |it| it.stage == "settled" || !it.waiting_for_delivery.is_empty()).await;
+    assert!(app.has_first_login().await, "the only pod has it");
+
+    world.start_operator();
+    let app = world.existing_app("unwatched");
+    app.wait_for_binding("the previous value is still in 1 of 1 pods").await;
+    next_second().await;
+    assert!(app.has_first_login().await, "the pod still has it");
+    app.replace_pod("orders", 3, 2).await;
+    app.wait_for_rotation(&rotation, |it| it.stage == "settled").await;
+    assert!(!app.has_first_login().await);
 }
 
 /// Starts a rotation that `app` acknowledges, and that a paused workload of `slow` keeps open.

@@ -21,7 +21,7 @@ pub const FIRST_PASSWORD: &str = "chosen-long-before-revolve";
 const ACCOUNT: &str = "/api/v1/namespaces/revolve/serviceaccounts/revolve-operator";
 
 pub struct World {
-    pub operator: Option<Child>,
+    operator: Option<Child>,
     pub api: Curl,
     pub metrics: Curl,
     probe_port: u16,
@@ -62,6 +62,12 @@ impl World {
         world.declare_identity_and_target();
         world.start_operator();
         world
+    }
+
+    /// Also deletes its Lease, so that the next operator starts at once.
+    pub fn kill_operator(&mut self) {
+        self.operator.take().unwrap().kill();
+        self.api.call("DELETE", "/apis/coordination.k8s.io/v1/namespaces/revolve/leases/revolve-operator");
     }
 
     /// The operator has the permissions that the chart gives it.

@@ -1,6 +1,7 @@
 //! Which instances a fleet still needs after they have gone.
 
 use super::*;
+use crate::{command::PutSchedule, resource::schedule::ScheduleSettings};
 
 #[test]
 fn an_instance_that_goes_during_a_rollout_halts_it_until_it_is_back_replaced_or_forgotten() {
@@ -194,6 +195,37 @@ fn an_instance_that_vanished_long_ago_keeps_the_old_login_until_it_is_accounted_
             assert!(!rollout.is_acknowledged(), "a job on its host does not speak for it");
             remedy(&mut rollout);
             assert!(rollout.is_acknowledged(), "{declared} {others:?} {index}");
+        }
+    }
+}
+
+#[test]
+fn an_instance_that_is_killed_after_its_acknowledgement_keeps_the_old_login_past_the_minimum_overlap() {
+    let remedies: [fn(&mut Rollout, u32); 4] = [
+        |it, program| it.join("a", program, 2),
+        |it, program| it.join("b", program, 2),
+        |it, _| it.leave("a"),
+        |it, _| drop(it.machine.ok(forget())),
+    ];
+    // The instance expires before the longer minimum has passed.
+    for (program, minutes) in [(WEB, 1), (WEB, 10), (AGENT, 1), (AGENT, 10)] {
+        for (index, remedy) in remedies.into_iter().enumerate() {
+            let mut rollout = Rollout::serving(Machine::alternating(), 0, &[]);
+            let settings = ScheduleSettings { overlap_min: Span::minutes(minutes), ..Default::default() };
+            rollout.machine.ok(PutSchedule { settings, ..schedule("nightly", "orders-db") });
+            rollout.join("a", program, 1);
+            rollout.switch_to(2, &["a"]);
+            rollout.confirm(&["a"], false);
+            for _ in 0..minutes {
+                rollout.machine.wait(Span::minutes(1));
+            }
+            assert!(!rollout.is_acknowledged(), "{program} {minutes}");
+            assert_eq!(
+                rollout.machine.state.lost_instances_of(&rollout.machine.rotation(rollout.id)),
+                ["edge/a"]
+            );
+            remedy(&mut rollout, program);
+            assert!(rollout.is_acknowledged(), "{program} {minutes} {index}");
         }
     }
 }
