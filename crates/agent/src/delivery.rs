@@ -64,7 +64,7 @@ pub(crate) async fn report_trial_writes(config: &AgentConfig, connector: &impl C
             instance: config.instance.clone(),
             credential,
             problem,
-            locked_out: false,
+            ..ReportDeliveryRequest::default()
         };
         client.report_delivery(report).await.map(drop)
     };

@@ -91,7 +91,7 @@ document! {
         /// What to do, if the old version is kept because the new one has not been seen in use
         #[serde(skip_serializing_if = "Option::is_none")]
         first_use_advice: Option<String>,
-        /// Set while the rotation has changed nothing, because a consumer may be unable to deliver the new value
+        /// Set while the rotation keeps the old value, because a consumer may be unable to deliver the new one
         #[serde(skip_serializing_if = "Option::is_none")]
         waiting_for_delivery: Option<String>,
         /// Whether consumers may connect through an undeclared pooler, whose open connections may still work

@@ -174,8 +174,12 @@ pub async fn follow_rotation(
         } else if !rotation.failure.is_empty() {
             PollStatus::Pending(format!("  retrying: {}", escape_line(&rotation.failure)))
         } else if !rotation.waiting_for_delivery.is_empty() {
-            let advice =
-                format!("nothing has changed yet, and `revolve rotation retry {id}` forces the rotation");
+            let status = if rotation.stage == "drain" {
+                "the old login keeps working"
+            } else {
+                "nothing has changed yet"
+            };
+            let advice = format!("{status}, and `revolve rotation retry {id}` forces the rotation");
             PollStatus::Pending(format!("  waiting for {}; {advice}", escape_line(&awaited)))
         } else if awaited.is_empty() && rotation.stage == "drain" && rotation.switch_unconfirmed {
             PollStatus::Pending(

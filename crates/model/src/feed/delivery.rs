@@ -18,6 +18,7 @@ use crate::{
     outcome::{CommandEffect, CommandOutcome},
     refusal::Code,
     resource::{consumer::Consumer, credential::Credential},
+    stored,
     time::Time,
 };
 
@@ -33,6 +34,9 @@ pub struct DeliveryReport {
     pub since: Time,
     /// Whether applications already lack a login that works.
     pub is_locked_out: bool,
+    /// Whether the instance checks its applications again on request, before an overlap ends.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub confirms_overlap: bool,
 }
 
 /// An instance reports the result of a trial delivery.
@@ -43,6 +47,8 @@ pub struct ReportDelivery {
     pub credential: CredentialName,
     pub problem: String,
     pub is_locked_out: bool,
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub confirms_overlap: bool,
 }
 
 /// An instance that is expected to deliver a credential, with its last report.
@@ -78,8 +84,9 @@ impl Apply for ReportDelivery {
         let since = previous
             .filter(|old| old.problem.is_empty() == self.problem.is_empty())
             .map_or(at, |old| old.since);
-        let problem = self.problem.clone();
-        let report = DeliveryReport { at, problem, since, is_locked_out: self.is_locked_out };
+        let Self { is_locked_out, confirms_overlap, .. } = *self;
+        let report =
+            DeliveryReport { at, problem: self.problem.clone(), since, is_locked_out, confirms_overlap };
         reports.insert(self.instance.clone(), report.clone());
         // Drop the reports that are no longer expected, such as that of a stopped instance, but always keep this one.
         let expected = state.expected_reports(&consumer, &self.credential, &reports);
@@ -110,6 +117,7 @@ impl State {
         consumer.and_then(|it| it.delivery_report(&report.credential, &report.instance)).is_none_or(|last| {
             last.problem != report.problem
                 || last.is_locked_out != report.is_locked_out
+                || last.confirms_overlap != report.confirms_overlap
                 || self.is_delivery_report_awaited(&report.credential, last)
         })
     }

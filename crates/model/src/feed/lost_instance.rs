@@ -6,6 +6,8 @@
 //!   was created after it was last seen, so it delays each credential only once.
 //! - It is forgotten when it returns and acknowledges, when it reports a shutdown, when a new instance of its program takes
 //!   its place, or when a person says so. Each new instance takes at most one place.
+//! - `overlapMin` gives instances time to report a late failure. With it, an instance that disconnects after it has
+//!   acknowledged counts as lost at once, because it can no longer do that.
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
@@ -23,6 +25,7 @@ use crate::{
     name::{ConsumerName, CredentialName, TargetName},
     process::rotation::Rotation,
     resource::consumer::{Consumer, RevisionSet},
+    time::Span,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,11 +44,52 @@ impl State {
     #[must_use]
     pub fn lost_instances_of(&self, rotation: &Rotation) -> Vec<String> {
         let mut names = Vec::new();
-        for (consumer, _) in self.required_receipts(rotation) {
+        for (consumer, revision) in self.required_receipts(rotation) {
+            let mut instances = self.instances_gone_after_receipt(consumer, revision, rotation);
             for (name, lost) in &consumer.lost_instances {
                 if self.may_hold_old_version(consumer, lost, rotation) {
-                    names.push(format!("{}/{name}", consumer.name));
+                    instances.insert(name.as_str());
                 }
+            }
+            names.extend(instances.iter().map(|name| format!("{}/{name}", consumer.name)));
+        }
+        names
+    }
+
+    /// The instances that would report a failure after their receipt for `revision`, but are disconnected and not replaced.
+    fn instances_gone_after_receipt<'a>(
+        &'a self,
+        consumer: &'a Consumer,
+        revision: u64,
+        rotation: &Rotation,
+    ) -> BTreeSet<&'a str> {
+        let awaits_late_failures = rotation.overlap_min > Span(0)
+            && self.is_ordinary_overlap(rotation)
+            && consumer.enforced.contains(revision);
+        if !awaits_late_failures {
+            return BTreeSet::new();
+        }
+        let (gone, connected): (Vec<_>, Vec<_>) = self
+            .instances_of(&consumer.name)
+            .filter(|(_, row)| row.is_running() && row.status.state != InstanceState::Finished)
+            .filter(|(_, row)| row.follows(&rotation.credential))
+            .map(|(name, row)| (name, row.status))
+            .partition(|(_, status)| status.is_gone(self.now()));
+        let expired = consumer
+            .lost_instances
+            .iter()
+            .filter(|(_, lost)| lost.enforced_revisions.contains(&revision))
+            .filter(|(_, lost)| {
+                lost.credentials.is_empty() || lost.credentials.contains(&rotation.credential)
+            })
+            .map(|(name, lost)| (name.as_str(), lost.status));
+        let mut names = BTreeSet::new();
+        for (name, status) in gone.into_iter().chain(expired) {
+            let is_covered =
+                connected.iter().any(|(other, it)| *other == name || it.can_replace(&status, true));
+            // A client without a program does not report its state, so its silence means nothing.
+            if status.program != 0 && !is_covered {
+                names.insert(name);
             }
         }
         names

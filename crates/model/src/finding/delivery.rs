@@ -7,7 +7,7 @@ use super::{
 use crate::{
     caps,
     feed::delivery::DeliveringInstance,
-    process::rotation::Rotation,
+    process::rotation::{Rotation, RotationStage},
     resource::{consumer::Consumer, credential::Credential},
     time::Span,
 };
@@ -85,8 +85,10 @@ impl<'a> FindingSearch<'a> {
         };
         let subject = describe_instance(consumer, instance.name);
         let text = if report.problem.is_empty() {
+            let is_overlap = waiting.is_some_and(|it| it.stage == RotationStage::Drain);
+            let claim = if is_overlap { "it still uses the new value" } else { "it can deliver a new value" };
             format!(
-                "{effect}, because {subject} has not confirmed that it can deliver a new value. Check that \
+                "{effect}, because {subject} has not confirmed that {claim}. Check that \
                  its agent or Kubernetes operator is running."
             )
         } else {

@@ -401,6 +401,7 @@ impl ConsumerSession {
             credential: credentials.next().cloned().unwrap_or_default(),
             problem: problem.map(single_line).unwrap_or_default(),
             locked_out: is_locked_out && problem.is_some(),
+            confirms_overlap: true,
             instance: String::new(),
         };
         let is_recorded = self.client(context, consumer).report_delivery(request).await?;

@@ -70,7 +70,9 @@ impl BindingPass<'_> {
         if let Some(problem) = &problem {
             session.report_failure(problem.clone()).await?;
         }
-        if bound.is_about_to_change {
+        // An overlap ends only after a report that follows a review of the acknowledgement.
+        let may_end_overlap = bound.has_overlap() && !bound.credential.rotation.is_empty();
+        if bound.is_about_to_change || may_end_overlap {
             session.forget_report();
         }
         let is_recorded = session

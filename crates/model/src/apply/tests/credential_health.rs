@@ -235,6 +235,7 @@ fn fail_delivery(machine: &mut Machine) {
         credential: name("orders-db"),
         problem: "the disk is full".into(),
         is_locked_out: false,
+        confirms_overlap: false,
     });
 }
 

@@ -38,6 +38,7 @@ fn report(instance: &str, problem: &str) -> ReportDelivery {
         credential,
         problem: problem.into(),
         is_locked_out: false,
+        confirms_overlap: false,
     }
 }
 
@@ -139,6 +140,33 @@ fn a_revocation_and_a_rotation_with_an_overlap_do_not_wait() {
     assert_eq!(machine.run(id), TO_PUBLISH);
     machine.ok(ReportDelivery { is_locked_out: true, ..report("", "a pod has a wrong value") });
     assert_eq!(findings_of(&machine, Kind::DeliveryFailing)[0].severity, Severity::Critical);
+}
+
+#[test]
+fn an_overlap_ends_only_after_a_recent_report_of_a_consumer_that_offers_one() {
+    let remedies: [fn(&mut Machine, RotationId); 3] = [
+        |it, _| drop(it.ok(ReportDelivery { confirms_overlap: true, ..report("", "") })),
+        // The operator of release 0.5 has taken over.
+        |it, _| drop(it.ok(report("", ""))),
+        |it, id| drop(it.ok(RetryRotation { id })),
+    ];
+    // The longer outage passes `overlapMax`.
+    for (remedy, minutes) in remedies.into_iter().flat_map(|it| [(it, 2), (it, 120)]) {
+        let mut machine = reporting(alternating());
+        machine.ok(ReportDelivery { confirms_overlap: true, ..report("", "") });
+        let id = machine.trigger();
+        machine.run(id);
+        machine.deliver("edge");
+        machine.enforce("edge", 1);
+        machine.wait(Span::seconds(1));
+        assert_waits(&mut machine, id, Step::Watch);
+        machine.wait(Span::minutes(minutes));
+        assert_eq!(machine.stage(id), RotationStage::Drain);
+        assert!(texts(&machine, Kind::DeliveryFailing)[0].contains("still uses the new value"));
+        remedy(&mut machine, id);
+        machine.run(id);
+        assert_eq!(machine.stage(id), RotationStage::Settled);
+    }
 }
 
 #[test]

@@ -4,6 +4,10 @@
 //! successful trial delivery since the check began (see `feed/delivery.rs`). A result that is no longer recent is checked
 //! again. The check is skipped for revocations and leaks, for a value that is about to expire anyway, and when a person
 //! forces the rotation.
+//!
+//! From feature level 6 on, an acknowledged overlap makes the same check before each step that could end it. It asks only the
+//! instances that offer this, as the Kubernetes operator does, because an acknowledgement says nothing about what has
+//! happened since they stopped. Any report will do: one that finds a problem has withdrawn its acknowledgement first.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +24,8 @@ use crate::{
 
 /// How long after its beginning a passed check lets the rotation change the password.
 const CHECK_VALIDITY: Span = Span::minutes(2);
+/// Likewise, how long it lets an overlap end.
+const OVERLAP_CHECK_VALIDITY: Span = Span::seconds(30);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeliveryCheck {
@@ -49,6 +55,12 @@ impl Rotation {
     }
 
     fn may_wait_for_delivery(&self) -> bool {
+        if self.stage == RotationStage::Drain {
+            return self.watch.is_active
+                && self.is_acknowledged
+                && !self.is_urgent()
+                && !self.replaces_exposed_value();
+        }
         let is_untouched = self.stage == RotationStage::Prepare
             || (self.stage == RotationStage::Install && self.target_change == TargetChange::NotYet);
         let replaces_working_value = self.order == RotationOrder::OverlapFirst && self.from.is_some();
@@ -111,15 +123,17 @@ impl State {
         let Some(rotation) = self.rotations().get(&id).filter(|it| it.may_wait_for_delivery()) else {
             return false;
         };
-        let now = self.now();
+        let (now, is_overlap) = (self.now(), rotation.stage == RotationStage::Drain);
+        let validity = if is_overlap { OVERLAP_CHECK_VALIDITY } else { CHECK_VALIDITY };
         let confirmed_since = match rotation.delivery_check {
             DeliveryCheck::Skipped => return false,
-            DeliveryCheck::Passed(since) if now.since(since) <= CHECK_VALIDITY => since,
+            DeliveryCheck::Passed(since) if now.since(since) <= validity => since,
             DeliveryCheck::Passed(_) | DeliveryCheck::NotStarted | DeliveryCheck::Waiting { .. } => now,
         };
         let current =
             rotation.from.and_then(|from| self.versions().get(&(rotation.credential.clone(), from)));
-        let until = current.and_then(|version| version.about_to_expire_at());
+        // In an overlap, the value that may expire has already been replaced.
+        let until = if is_overlap { None } else { current.and_then(|version| version.about_to_expire_at()) };
         if until.is_some_and(|until| until <= now)
             || self.unconfirmed_instances(rotation, confirmed_since).next().is_none()
         {
@@ -137,10 +151,12 @@ impl State {
         let Some(rotation) = self.rotations().get(&id) else { return };
         let Some(since) = rotation.delivery_wait_since() else { return };
         if self.awaited_delivery(rotation).is_none() {
-            self.write_rotation(Rotation {
-                delivery_check: DeliveryCheck::Passed(since),
-                ..rotation.clone()
-            });
+            let mut passed = Rotation { delivery_check: DeliveryCheck::Passed(since), ..rotation.clone() };
+            // The target was not watched during the wait, so a long one does not count towards the quiet period.
+            if passed.stage == RotationStage::Drain && self.now().since(since) > OVERLAP_CHECK_VALIDITY {
+                passed.watch.resumed_at = Some(self.now());
+            }
+            self.write_rotation(passed);
         } else if rotation.delivery_wait_until().is_some_and(|until| until <= self.now()) {
             self.skip_delivery_check(rotation.clone(), &note!(OldValueExpiring));
         }
@@ -196,11 +212,23 @@ impl State {
         rotation: &Rotation,
         since: Time,
     ) -> impl Iterator<Item = DeliveringInstance<'a>> + use<'a> {
-        let credential = self.credentials().get(&rotation.credential).filter(|it| !it.strategy.has_overlap());
+        let (is_overlap, revision) = (rotation.stage == RotationStage::Drain, rotation.published_revision);
+        let credential = self
+            .credentials()
+            .get(&rotation.credential)
+            .filter(|it| is_overlap || !it.strategy.has_overlap());
         let instances = credential.into_iter().flat_map(move |credential| {
             let required = self.consumers().values().filter(|consumer| consumer.required);
             required.flat_map(move |consumer| self.delivering_instances(consumer, credential))
         });
-        instances.filter(move |instance| instance.report.at < since || !instance.report.problem.is_empty())
+        instances.filter(move |instance| {
+            let DeliveringInstance { consumer, report, .. } = *instance;
+            if is_overlap {
+                let is_waived = revision.is_some_and(|it| consumer.waived.contains(&it));
+                report.at < since && report.confirms_overlap && !is_waived
+            } else {
+                report.at < since || !report.problem.is_empty()
+            }
+        })
     }
 }

@@ -23,7 +23,9 @@ use crate::{
     note::{Note, note},
     process::{
         attempt::Job,
-        rotation::{Rotation, RotationCause, RotationEvent, RotationOrder, RotationStage, transition},
+        rotation::{
+            DeliveryCheck, Rotation, RotationCause, RotationEvent, RotationOrder, RotationStage, transition,
+        },
     },
     resource::schedule::{OverlapEndAction, RotationPolicy},
     state::Timer,
@@ -302,6 +304,7 @@ impl State {
         self.add_history_entry(&mut rotation, note);
         (rotation.is_acknowledged, rotation.held_until) = (true, None);
         if rotation.watch.is_active {
+            rotation.delivery_check = DeliveryCheck::NotStarted;
             rotation.watch.early_fence = rotation.progress.attempt.as_ref().map(|attempt| attempt.fence);
             rotation.progress.retry = rotation.progress.retry.reset();
         }

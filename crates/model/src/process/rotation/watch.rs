@@ -170,8 +170,10 @@ impl State {
             OverlapEndAction::Hold | OverlapEndAction::Abort if self.is_timed_overlap(rotation) => {
                 rotation.watch.checked_at < rotation.drain_until
             }
-            // A failed check does not show that the old version is idle.
-            OverlapEndAction::Hold | OverlapEndAction::Abort => !is_used && rotation.progress.retry.count > 0,
+            // A check that has failed, or has yet to begin, does not show that the old version is idle.
+            OverlapEndAction::Hold | OverlapEndAction::Abort => {
+                !is_used && (rotation.progress.retry.count > 0 || rotation.delivery_wait_since().is_some())
+            }
         }
     }
 

@@ -78,12 +78,20 @@ async fn report_delivery(
     call: &ApiCall,
     request: v1::ReportDeliveryRequest,
 ) -> Result<v1::ReportDeliveryResponse, CallError> {
-    let v1::ReportDeliveryRequest { instance, credential, problem, locked_out } = request;
+    let v1::ReportDeliveryRequest { instance, credential, problem, locked_out, confirms_overlap } = request;
     let (consumer, credential) =
         (caller_consumer(&call.caller)?, document::parse("credential", &credential)?);
     call.record_object("consumer", consumer.as_str());
-    let report = ReportDelivery { consumer, instance, credential, problem, is_locked_out: locked_out };
     let state = call.current_state().await?;
+    let confirms_overlap = confirms_overlap && state.level() >= Level::SIXTH;
+    let report = ReportDelivery {
+        consumer,
+        instance,
+        credential,
+        problem,
+        is_locked_out: locked_out,
+        confirms_overlap,
+    };
     let recorded = state.level() >= Level::FIFTH;
     if recorded && state.needs_delivery_report(&report) {
         call.propose(report).await?;

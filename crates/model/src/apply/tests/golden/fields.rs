@@ -119,11 +119,18 @@ fn delivery_reports_keep_their_form() {
         credential,
         problem: "p".into(),
         is_locked_out: true,
+        confirms_overlap: false,
     };
     assert_eq!(postcard::to_stdvec(&report).unwrap(), b"\x01c\x01i\x01d\x01p\x01");
     let command = Command::from(report);
     assert_eq!((command.tag(), command.level()), (725, Level::FIFTH));
-    let stored = DeliveryReport { at: Time(2), problem: "p".into(), since: Time(1), is_locked_out: false };
+    let stored = DeliveryReport {
+        at: Time(2),
+        problem: "p".into(),
+        since: Time(1),
+        is_locked_out: false,
+        confirms_overlap: false,
+    };
     assert_eq!(postcard::to_stdvec(&stored).unwrap(), b"\x02\x01p\x01\x00");
     assert_numbered(&[
         DeliveryCheck::NotStarted,
