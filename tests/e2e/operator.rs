@@ -1,6 +1,7 @@
 //! The operator's decisions, against a real API server and PostgreSQL. No controller or kubelet runs, so each scenario
 //! creates and replaces its pods itself. The scenarios share the servers, and each has a namespace and a credential.
 
+mod clock;
 mod delivery;
 mod fields;
 mod other_tools;
@@ -36,4 +37,5 @@ async fn the_operator_is_safe_for_existing_applications() {
         &mut world,
     ))
     .await;
+    Box::pin(clock::a_wrong_clock_shortens_no_wait(&mut world)).await;
 }

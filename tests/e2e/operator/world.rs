@@ -70,8 +70,12 @@ impl World {
         self.api.call("DELETE", "/apis/coordination.k8s.io/v1/namespaces/revolve/leases/revolve-operator");
     }
 
-    /// The operator has the permissions that the chart gives it.
     pub fn start_operator(&mut self) {
+        self.start_operator_with("");
+    }
+
+    /// The operator has the permissions that the chart gives it.
+    pub fn start_operator_with(&mut self, variables: &str) {
         let token = |spec| {
             text(
                 &self.api.send("POST", &format!("{ACCOUNT}/token"), json!({ "spec": spec }))["status"]["token"],
@@ -80,7 +84,7 @@ impl World {
         write_kubeconfig(&self.node.path(""), &self.api, &token(json!({})));
         fs::write(self.node.path("proof"), token(json!({ "audiences": ["revolve"] }))).unwrap();
         let line = format!(
-            "env -u REVOLVE_TOKEN_FILE KUBECONFIG=kubeconfig revolve operator --namespace revolve --proof proof --probe-port {}",
+            "env -u REVOLVE_TOKEN_FILE {variables} KUBECONFIG=kubeconfig revolve operator --namespace revolve --proof proof --probe-port {}",
             self.probe_port
         );
         self.operator = Some(self.node.spawn("operator", &line));

@@ -111,7 +111,7 @@ pub const SUITES: &[Suite] = &[
         "Vault, Kubernetes and `exec` stores, store scans, and the archive at MinIO"),
     Suite::new("kubernetes", &["kubernetes"], &[tools::KUBERNETES, tools::POSTGRES],
         "The Helm chart and the operator in a Kubernetes cluster with running pods"),
-    Suite::new("operator", E2E, &[tools::KUBERNETES_API, tools::POSTGRES, tools::CURL],
+    Suite::new("operator", E2E, &[tools::KUBERNETES_API, tools::POSTGRES, tools::CURL, tools::FAKETIME],
         "The operator's decisions, against a Kubernetes API server without running pods").core(),
     Suite::new("recipe-servers", BOTH, &[tools::RECIPE_SERVERS, tools::CURL],
         "The recipes whose services can run locally, such as Keycloak, Gitea, Nomad and OpenBao, against real servers"),
