@@ -17,7 +17,7 @@ use revolve_client::{
 };
 use tokio::sync::broadcast;
 
-use crate::access::AccessRules;
+use crate::{access::AccessRules, clock::ApiServerClock};
 
 /// The operator's name as a field manager and in Events.
 pub const OPERATOR_NAME: &str = "revolve-operator";
@@ -43,6 +43,7 @@ pub struct OperatorContext {
     pub(crate) settings: OperatorSettings,
     pub(crate) kube: kube::Client,
     pub(crate) access: AccessRules,
+    pub(crate) clock: ApiServerClock,
     revolve: RwLock<Client>,
     changes: broadcast::Sender<ObservedChange>,
 }
@@ -75,6 +76,7 @@ impl OperatorContext {
     pub fn new(settings: OperatorSettings, kube: kube::Client, revolve: Client) -> Self {
         Self {
             access: AccessRules::new(settings.admin_namespace.clone()),
+            clock: ApiServerClock::default(),
             settings,
             kube,
             revolve: RwLock::new(revolve),

@@ -6,6 +6,7 @@
 
 mod access;
 mod binding;
+mod clock;
 mod context;
 mod controllers;
 mod error;

@@ -29,7 +29,8 @@ impl BindingPass<'_> {
         self.remember_secret(&secret);
         let (all_users, keys) = (self.all_users(), secret.bound_keys());
         let users = all_users.clone().of_keys(&keys);
-        let rollout = self.rollout(&value, revision_after_write(&secret))?;
+        self.context.clock.refresh(&self.context.kube).await?;
+        let rollout = self.rollout(&value, revision_after_write(&secret, self.context.clock.now()))?;
 
         // A rotation does not change the name of a single user.
         let source_of = |key: &String| self.binding.spec.keys.get(key).unwrap_or(key).clone();
@@ -82,8 +83,8 @@ fn users_of_rotated_keys(
     if has_only_fixed_keys { SecretUsers::default() } else { users.clone().of_keys(&rotated_keys) }
 }
 
-fn revision_after_write(secret: &BoundSecret<'_>) -> SecretRevision {
-    let (now, wrong) = (Timestamp::now(), Vec::from_iter(secret.wrong_keys().cloned()));
+fn revision_after_write(secret: &BoundSecret<'_>, now: Timestamp) -> SecretRevision {
+    let wrong = Vec::from_iter(secret.wrong_keys().cloned());
     let kept = Vec::from_iter(secret.keys().into_iter().filter(|key| !wrong.contains(key)));
     let mut revision =
         secret.revision_of(&kept).unwrap_or(SecretRevision { updated: now, ..SecretRevision::default() });

@@ -127,6 +127,7 @@ impl<'a> BindingPass<'a> {
         is_continuous: bool,
     ) -> Result<RolloutState, ReconcileError> {
         let value = &self.memory.session.current_value(self.context, bound).await?;
+        self.context.clock.refresh(&self.context.kube).await?;
         // Invalid durations must stop the pass before the Secret changes.
         self.binding.min_ready().and(self.binding.reload_grace())?;
         let (mut secret, has_events) =
@@ -139,7 +140,12 @@ impl<'a> BindingPass<'a> {
         if is_legacy_status && was_complete && !has_events && !secret.needs_write() {
             self.status.values_digest = Some(digest.clone());
         }
-        self.status.observe_secret(&secret, digest, is_continuous || is_legacy_status, Timestamp::now());
+        self.status.observe_secret(
+            &secret,
+            digest,
+            is_continuous || is_legacy_status,
+            self.context.clock.now(),
+        );
         self.remember_secret(&secret);
         self.memory.has_read_secret = true;
         self.memory.arrival.take_if(|(arrived, _)| arrived != digest || !is_continuous || !secret.is_right());
@@ -247,7 +253,8 @@ impl<'a> BindingPass<'a> {
             format!("restored key `{key}` of Secret `{name}`, which `{manager}` had overwritten")
         });
         secret.write(&self.secrets()).await?;
-        let written = secret.revision_of(&secret.keys()).map_or_else(|_| Timestamp::now(), |it| it.updated);
+        let written =
+            secret.revision_of(&secret.keys()).map_or_else(|_| self.context.clock.now(), |it| it.updated);
         self.status.record_write(written, digest, was_missing);
         self.memory.arrival = None;
         let is_repair = self.memory.writes.record(secret, digest, was_current);
@@ -382,7 +389,7 @@ impl<'a> BindingPass<'a> {
             reload_grace: self.binding.reload_grace()?,
             is_old_login_dead: false,
             contested: [].into(),
-            now: Timestamp::now(),
+            now: self.context.clock.now(),
         })
     }
 

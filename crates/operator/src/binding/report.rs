@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use k8s_openapi::jiff::Timestamp;
 use kube::{Api, Resource as _, ResourceExt as _, runtime::events::EventType};
 
 use super::{
@@ -66,8 +65,10 @@ impl BindingPass<'_> {
     }
 
     pub(super) fn describe_error(&self, error: &ReconcileError) -> (StatusCondition, Progress) {
-        let is_new =
-            self.binding.creation_timestamp().is_some_and(|it| Timestamp::now() < it.0 + STARTUP_GRACE);
+        let is_new = self
+            .binding
+            .creation_timestamp()
+            .is_some_and(|it| self.context.clock.now() < it.0 + STARTUP_GRACE);
         let may_resolve = error.is_transient()
             || error.reason() == NO_VALID_VERSION
             || error.reason() == CREDENTIAL_NOT_FOUND && is_new && self.status.version.is_none();

@@ -212,7 +212,10 @@ fn summarize_pod(pod: &DynamicObject, references: Vec<SecretReference>) -> PodSu
     let created = pod.creation_timestamp().map(|time| time.0);
     let mut containers = items(&status["initContainerStatuses"]).chain(items(&status["containerStatuses"]));
     let (failure, failed_run) = containers.find_map(container_failure).unzip();
-    let ready_since = true_since("Ready");
+    // The condition's own time comes from the kubelet's clock. The last write of the status is not earlier than the change.
+    let status_writes = pod.managed_fields().iter().filter(|it| it.subresource.as_deref() == Some("status"));
+    let written = status_writes.filter_map(|it| it.time.as_ref().map(|time| time.0)).max();
+    let ready_since = true_since("Ready").map(|reported| written.unwrap_or(reported));
     let unready = items(&status["conditions"]).find(|it| it["type"] == "Ready" && it["status"] != "True");
     let has_node = spec["nodeName"].is_string();
     PodSummary {
