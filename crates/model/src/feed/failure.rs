@@ -143,6 +143,8 @@ impl State {
             let is_locked_out =
                 matches!(event.kind, EventKind::CredentialRotated | EventKind::CredentialRestored)
                     && credential.current == Some(number)
+                    // The first version has ended no login.
+                    && number > 1
                     && !has_other_version
                     && consumer.may_read(credential)
                     && !self.has_key_ring(credential);

@@ -224,6 +224,20 @@ fn a_failed_switch_without_an_overlap_is_critical_at_once() {
     assert_eq!(texts(&machine, Kind::RolloutHalted), [""; 0]);
 }
 
+#[test]
+fn a_first_version_that_is_not_delivered_locks_no_application_out() {
+    let mut machine = Machine::with_target();
+    machine.ok(credential("orders-db", single()));
+    machine.ok(schedule("nightly", "orders-db"));
+    let mut machine = with_reporting_consumer(machine);
+    let id = machine.trigger();
+    machine.run(id);
+    fail(&mut machine, 1, "waiting for another tool");
+    machine.ok(report("", "waiting for another tool"));
+    assert_eq!(texts(&machine, Kind::RolloutHalted), [""; 0]);
+    assert_eq!(findings_of(&machine, Kind::DeliveryFailing)[0].severity, Severity::Warning);
+}
+
 /// Publishes new versions of `orders-db` and `other`, in this order.
 fn two_rotations(subscription: Subscription) -> (Machine, RotationId) {
     let mut machine = Machine::alternating();
