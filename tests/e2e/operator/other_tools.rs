@@ -72,6 +72,9 @@ pub async fn a_missing_probe_and_the_keys_of_a_deleted_secret_are_named(world: &
     app.deploy("orders", &json!({})).await;
     app.bind(&json!({}));
     app.wait_for_binding("Deployment/orders has no readiness probe").await;
+    let strategy = json!({ "type": "Recreate", "rollingUpdate": null });
+    app.patch_as("kubectl", "deployments/orders", &json!({ "spec": { "strategy": strategy } }));
+    app.wait_for_binding("Deployment/orders has the strategy `Recreate`").await;
     app.delete("secrets/db");
     wait_for("the Event", async || app.get("events").to_string().contains("without its other keys: `root`"))
         .await;

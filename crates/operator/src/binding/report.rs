@@ -7,7 +7,7 @@ use kube::{Api, Resource as _, ResourceExt as _, runtime::events::EventType};
 use super::{
     consumer::{CREDENTIAL_NOT_FOUND, NO_VALID_VERSION},
     reconcile::BindingPass,
-    rollout::{RolloutState, missing_probe_warning},
+    rollout::{RolloutState, outage_warning},
     spec::{BindingPreview, CredentialBinding, DRY_RUN, WorkloadAction},
 };
 use crate::{
@@ -61,7 +61,7 @@ impl BindingPass<'_> {
 
     /// An addition to the message of a binding that is ready.
     pub(super) fn describe_warning(&self) -> String {
-        missing_probe_warning(&self.users()).map(|text| format!("; warning: {text}")).unwrap_or_default()
+        outage_warning(&self.users()).map(|text| format!("; warning: {text}")).unwrap_or_default()
     }
 
     pub(super) fn describe_error(&self, error: &ReconcileError) -> (StatusCondition, Progress) {

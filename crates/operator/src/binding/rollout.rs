@@ -355,9 +355,15 @@ pub fn obstacles(users: &SecretUsers) -> Vec<String> {
     users.pods_by_workload().into_iter().filter_map(of_workload).collect()
 }
 
-/// Warns of a workload whose controller would replace every pod, even if the new ones crash soon after they start.
-pub fn missing_probe_warning(users: &SecretUsers) -> Option<String> {
-    let id = &users.workloads.values().find(|it| it.lacks_readiness_check && !it.opts_out)?.id;
+/// Warns of a workload whose controller would replace every pod without knowing that the new ones work.
+pub fn outage_warning(users: &SecretUsers) -> Option<String> {
+    let restarted = || users.workloads.values().filter(|it| !it.opts_out);
+    if let Some(WorkloadSummary { id, .. }) = restarted().find(|it| it.recreates_pods) {
+        return Some(format!(
+            "{id} has the strategy `Recreate`, so each rotation stops all of its pods at once"
+        ));
+    }
+    let id = &restarted().find(|it| it.lacks_readiness_check)?.id;
     Some(format!(
         "{id} has no readiness probe, so a rotation may replace all of its pods even if the new ones crash; add a \
          probe or `minReadySeconds`"

@@ -108,6 +108,8 @@ pub struct WorkloadSummary {
     pub has_template: bool,
     /// Whether its controller takes a new pod for available as soon as the containers have started.
     pub lacks_readiness_check: bool,
+    /// Whether its controller stops all old pods before it starts a new one.
+    pub recreates_pods: bool,
 }
 
 /// The kinds of objects that can use a Secret.
@@ -311,6 +313,7 @@ fn summarize_workload(
         restarted_at: parse_time(&status["restartedAt"]),
         has_template: spec["workloadRef"].is_null(),
         lacks_readiness_check: !kind.ends_with("Job") && lacks_readiness_check(spec, template),
+        recreates_pods: spec["strategy"]["type"] == "Recreate",
     }
 }
 
