@@ -24,6 +24,9 @@ pub async fn a_failure_after_the_acknowledgement_keeps_the_old_login(world: &Wor
         let consumer = format!("kubernetes.{name}.db");
         let cause = cause(&app, mishap).await;
         app.wait_for_binding(cause).await;
+        if mishap != Mishap::SecretReverted {
+            app.wait_for_binding("aborting the rotation puts the old one back").await;
+        }
         app.wait_for_rotation(&rotation, |it| it.waiting_for.contains(&consumer)).await;
         slow.delete("deployments/posts");
         slow.delete("pods/posts-1");

@@ -208,7 +208,13 @@ impl<'a> BindingPass<'a> {
             is_old_login_dead,
             ..self.rollout(value, arrival)?
         };
-        let state = self.advance(bound, &mut rollout).await?;
+        let mut state = self.advance(bound, &mut rollout).await?;
+        let may_abort = bound.may_keep_old_login
+            && value.ring().is_none()
+            && bound.previous_version() < Some(value.version);
+        if may_abort && let RolloutState::Failed(message) = &mut state {
+            message.push_str("; a container that restarts gets the new value too, and aborting the rotation puts the old one back");
+        }
         self.has_locked_out_pods = is_old_login_dead && matches!(state, RolloutState::Failed(_));
         self.check_unbound_keys(value, secret)?;
         self.check_kubelet_cache(secret)?;
