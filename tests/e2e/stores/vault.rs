@@ -3,7 +3,10 @@
 use std::{io::ErrorKind, net::TcpListener, time::Duration};
 
 use api::v1;
-use harness::{Postgres, eventually, stage::WITHIN};
+use harness::{
+    Postgres, eventually,
+    stage::{SingleNode, WITHIN},
+};
 use serde_json::json;
 
 use super::fixture::{
@@ -199,6 +202,27 @@ async fn a_store_that_hangs_neither_delays_nor_hides_the_replacement_of_a_revoke
     let status = estate.node.run("revolve revocation status $(revolve revocation list -o name) 2>&1");
     for text in [estate.node.run("cat revoke.out"), status] {
         assert!(text.contains("get version 2, but") && text.contains("store `estate`"), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn apply_refuses_a_key_that_no_rotation_could_fill() {
+    let estate = Estate::start().await;
+    let _servers = tokio::join!(estate.add_vault(), estate.add_postgres(&["shop"]));
+    estate.declare(
+        "Identity",
+        "shop",
+        "owner: team, purpose: orders, workload: shop, environment: production",
+        "",
+    );
+    for source in ["'{{url}}'", "url"] {
+        let credential = format!(
+            "identity: shop, target: pg, strategy: single-user, usernames: [shop], \
+             stores: [{{store: estate, path: shop, keys: {{DATABASE_URL: {source}}}}}]"
+        );
+        estate
+            .node
+            .assert_refused(&SingleNode::apply("Credential", "shop", &credential), "there is no field `url`");
     }
 }
 

@@ -361,6 +361,7 @@ impl ResourceParser<'_> {
             for placement in &put.stores {
                 super::store_checks::check_in_place(placement, kind)?;
             }
+            super::store_checks::check_key_fields(&put, target, kind)?;
             if let Some(address) = &put.settings.address {
                 let consumer_target = consumer_address::apply_consumer_address(target, Some(address))?;
                 let field = if address.host.is_empty() { "database" } else { "consumerHost" };

@@ -11,20 +11,24 @@ use document::FieldError;
 use futures::{StreamExt as _, stream};
 use model::{
     State,
-    command::Command,
+    command::{Command, PutCredential},
     level::Level,
     name::{CredentialName, StoreName},
     outcome::CommandEffect,
     refusal::Code,
-    resource::credential::{Credential, SecretPlacement},
+    resource::{
+        credential::{Credential, SecretPlacement, Strategy},
+        target::Target,
+    },
 };
 use provider_sdk::{
-    IssueSeverity, PreflightIssue,
-    bundle::{IN_PLACE, IN_PLACE_AT},
+    IssueSeverity, Login, PreflightIssue, ValueOrigin,
+    bundle::{Bundle, IN_PLACE, IN_PLACE_AT},
     secret::PASSWORD,
     store,
     target::TargetKind,
 };
+use secrecy::SecretString;
 use tokio::time::{Instant, timeout_at};
 use workers::steps::{RepairMode, StoreCheckReport};
 
@@ -71,6 +75,27 @@ pub(super) fn check_in_place(placement: &SecretPlacement, kind: &dyn TargetKind)
         "`{IN_PLACE}` replaces only passwords, and this target issues none: give each key the value {fields}"
     );
     Err(FieldError::new("keys", problem))
+}
+
+/// Refuses keys that no rotation could fill. Only a generated password has fields that are known before the first rotation.
+pub(super) fn check_key_fields(
+    put: &PutCredential,
+    target: &Target,
+    kind: &dyn TargetKind,
+) -> Result<(), FieldError> {
+    let has_keys = put.stores.iter().any(|placement| !placement.keys.is_empty());
+    let is_generated = !matches!(put.strategy, Strategy::Overlapping { .. })
+        && kind.capabilities(target).origin == ValueOrigin::Generated;
+    // A kind generates its own value only if that is not a password.
+    if !has_keys || !is_generated || !matches!(kind.generate_value(target), Ok(None)) {
+        return Ok(());
+    }
+    let login = Login::new("user", SecretString::from("sample"));
+    let Ok(sample) = Bundle::new(&put.name, 1, target, &login) else { return Ok(()) };
+    for placement in &put.stores {
+        sample.with_keys(&placement.keys).map_err(|error| FieldError::new("keys", error))?;
+    }
+    Ok(())
 }
 
 /// Inspects the stores of new and changed credentials and schedules, and adds warnings to `notes`.
