@@ -21,7 +21,7 @@ pub const FIRST_PASSWORD: &str = "chosen-long-before-revolve";
 const ACCOUNT: &str = "/api/v1/namespaces/revolve/serviceaccounts/revolve-operator";
 
 pub struct World {
-    pub operator: Option<Child>,
+    operator: Option<Child>,
     pub api: Curl,
     pub metrics: Curl,
     probe_port: u16,
@@ -64,8 +64,18 @@ impl World {
         world
     }
 
-    /// The operator has the permissions that the chart gives it.
+    /// Also deletes its Lease, so that the next operator starts at once.
+    pub fn kill_operator(&mut self) {
+        self.operator.take().unwrap().kill();
+        self.api.call("DELETE", "/apis/coordination.k8s.io/v1/namespaces/revolve/leases/revolve-operator");
+    }
+
     pub fn start_operator(&mut self) {
+        self.start_operator_with("");
+    }
+
+    /// The operator has the permissions that the chart gives it.
+    pub fn start_operator_with(&mut self, variables: &str) {
         let token = |spec| {
             text(
                 &self.api.send("POST", &format!("{ACCOUNT}/token"), json!({ "spec": spec }))["status"]["token"],
@@ -74,7 +84,7 @@ impl World {
         write_kubeconfig(&self.node.path(""), &self.api, &token(json!({})));
         fs::write(self.node.path("proof"), token(json!({ "audiences": ["revolve"] }))).unwrap();
         let line = format!(
-            "env -u REVOLVE_TOKEN_FILE KUBECONFIG=kubeconfig revolve operator --namespace revolve --proof proof --probe-port {}",
+            "env -u REVOLVE_TOKEN_FILE {variables} KUBECONFIG=kubeconfig revolve operator --namespace revolve --proof proof --probe-port {}",
             self.probe_port
         );
         self.operator = Some(self.node.spawn("operator", &line));

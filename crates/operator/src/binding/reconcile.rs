@@ -127,6 +127,7 @@ impl<'a> BindingPass<'a> {
         is_continuous: bool,
     ) -> Result<RolloutState, ReconcileError> {
         let value = &self.memory.session.current_value(self.context, bound).await?;
+        self.context.clock.refresh(&self.context.kube).await?;
         // Invalid durations must stop the pass before the Secret changes.
         self.binding.min_ready().and(self.binding.reload_grace())?;
         let (mut secret, has_events) =
@@ -139,7 +140,12 @@ impl<'a> BindingPass<'a> {
         if is_legacy_status && was_complete && !has_events && !secret.needs_write() {
             self.status.values_digest = Some(digest.clone());
         }
-        self.status.observe_secret(&secret, digest, is_continuous || is_legacy_status, Timestamp::now());
+        self.status.observe_secret(
+            &secret,
+            digest,
+            is_continuous || is_legacy_status,
+            self.context.clock.now(),
+        );
         self.remember_secret(&secret);
         self.memory.has_read_secret = true;
         self.memory.arrival.take_if(|(arrived, _)| arrived != digest || !is_continuous || !secret.is_right());
@@ -202,7 +208,13 @@ impl<'a> BindingPass<'a> {
             is_old_login_dead,
             ..self.rollout(value, arrival)?
         };
-        let state = self.advance(bound, &mut rollout).await?;
+        let mut state = self.advance(bound, &mut rollout).await?;
+        let may_abort = bound.may_keep_old_login
+            && value.ring().is_none()
+            && bound.previous_version() < Some(value.version);
+        if may_abort && let RolloutState::Failed(message) = &mut state {
+            message.push_str("; a container that restarts gets the new value too, and aborting the rotation puts the old one back");
+        }
         self.has_locked_out_pods = is_old_login_dead && matches!(state, RolloutState::Failed(_));
         self.check_unbound_keys(value, secret)?;
         self.check_kubelet_cache(secret)?;
@@ -247,7 +259,8 @@ impl<'a> BindingPass<'a> {
             format!("restored key `{key}` of Secret `{name}`, which `{manager}` had overwritten")
         });
         secret.write(&self.secrets()).await?;
-        let written = secret.revision_of(&secret.keys()).map_or_else(|_| Timestamp::now(), |it| it.updated);
+        let written =
+            secret.revision_of(&secret.keys()).map_or_else(|_| self.context.clock.now(), |it| it.updated);
         self.status.record_write(written, digest, was_missing);
         self.memory.arrival = None;
         let is_repair = self.memory.writes.record(secret, digest, was_current);
@@ -382,7 +395,7 @@ impl<'a> BindingPass<'a> {
             reload_grace: self.binding.reload_grace()?,
             is_old_login_dead: false,
             contested: [].into(),
-            now: Timestamp::now(),
+            now: self.context.clock.now(),
         })
     }
 

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use k8s_openapi::jiff::Timestamp;
 use kube::{Api, Resource as _, ResourceExt as _, runtime::events::EventType};
 
 use super::{
     consumer::{CREDENTIAL_NOT_FOUND, NO_VALID_VERSION},
     reconcile::BindingPass,
-    rollout::{RolloutState, missing_probe_warning},
+    rollout::{RolloutState, outage_warning},
     spec::{BindingPreview, CredentialBinding, DRY_RUN, WorkloadAction},
 };
 use crate::{
@@ -62,12 +61,14 @@ impl BindingPass<'_> {
 
     /// An addition to the message of a binding that is ready.
     pub(super) fn describe_warning(&self) -> String {
-        missing_probe_warning(&self.users()).map(|text| format!("; warning: {text}")).unwrap_or_default()
+        outage_warning(&self.users()).map(|text| format!("; warning: {text}")).unwrap_or_default()
     }
 
     pub(super) fn describe_error(&self, error: &ReconcileError) -> (StatusCondition, Progress) {
-        let is_new =
-            self.binding.creation_timestamp().is_some_and(|it| Timestamp::now() < it.0 + STARTUP_GRACE);
+        let is_new = self
+            .binding
+            .creation_timestamp()
+            .is_some_and(|it| self.context.clock.now() < it.0 + STARTUP_GRACE);
         let may_resolve = error.is_transient()
             || error.reason() == NO_VALID_VERSION
             || error.reason() == CREDENTIAL_NOT_FOUND && is_new && self.status.version.is_none();

@@ -38,6 +38,7 @@ fn report(instance: &str, problem: &str) -> ReportDelivery {
         credential,
         problem: problem.into(),
         is_locked_out: false,
+        confirms_overlap: false,
     }
 }
 
@@ -142,6 +143,33 @@ fn a_revocation_and_a_rotation_with_an_overlap_do_not_wait() {
 }
 
 #[test]
+fn an_overlap_ends_only_after_a_recent_report_of_a_consumer_that_offers_one() {
+    let remedies: [fn(&mut Machine, RotationId); 3] = [
+        |it, _| drop(it.ok(ReportDelivery { confirms_overlap: true, ..report("", "") })),
+        // The operator of release 0.5 has taken over.
+        |it, _| drop(it.ok(report("", ""))),
+        |it, id| drop(it.ok(RetryRotation { id })),
+    ];
+    // The longer outage passes `overlapMax`.
+    for (remedy, minutes) in remedies.into_iter().flat_map(|it| [(it, 2), (it, 120)]) {
+        let mut machine = reporting(alternating());
+        machine.ok(ReportDelivery { confirms_overlap: true, ..report("", "") });
+        let id = machine.trigger();
+        machine.run(id);
+        machine.deliver("edge");
+        machine.enforce("edge", 1);
+        machine.wait(Span::seconds(1));
+        assert_waits(&mut machine, id, Step::Watch);
+        machine.wait(Span::minutes(minutes));
+        assert_eq!(machine.stage(id), RotationStage::Drain);
+        assert!(texts(&machine, Kind::DeliveryFailing)[0].contains("still uses the new value"));
+        remedy(&mut machine, id);
+        machine.run(id);
+        assert_eq!(machine.stage(id), RotationStage::Settled);
+    }
+}
+
+#[test]
 fn a_value_does_not_expire_while_its_rotation_waits() {
     let mut machine = Machine::with_target();
     machine.ok(RaiseLevel { to: Level::NEWEST });
@@ -194,6 +222,20 @@ fn a_failed_switch_without_an_overlap_is_critical_at_once() {
     assert_eq!(texts(&machine, Kind::DeliveryFailing), [""; 0]);
     machine.enforce("edge", 1);
     assert_eq!(texts(&machine, Kind::RolloutHalted), [""; 0]);
+}
+
+#[test]
+fn a_first_version_that_is_not_delivered_locks_no_application_out() {
+    let mut machine = Machine::with_target();
+    machine.ok(credential("orders-db", single()));
+    machine.ok(schedule("nightly", "orders-db"));
+    let mut machine = with_reporting_consumer(machine);
+    let id = machine.trigger();
+    machine.run(id);
+    fail(&mut machine, 1, "waiting for another tool");
+    machine.ok(report("", "waiting for another tool"));
+    assert_eq!(texts(&machine, Kind::RolloutHalted), [""; 0]);
+    assert_eq!(findings_of(&machine, Kind::DeliveryFailing)[0].severity, Severity::Warning);
 }
 
 /// Publishes new versions of `orders-db` and `other`, in this order.
