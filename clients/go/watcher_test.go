@@ -132,6 +132,8 @@ func TestOnlyAWatcherWithAPoolReportsThatItsPoolHasSwitched(t *testing.T) {
 	node, watcher := watchWithoutPool(t, 0)
 	watcher.stop()
 	<-watcher.done
+	// The watcher may have stopped before it read its first login again.
+	clear(watcher.outdated)
 	watcher.startedAt = time.Now().Add(-poolWait)
 	for _, basis := range []string{"process-alive", "pool-closed"} {
 		watcher.pending = []pendingUpdate{{revisionRange{First: 1, Last: 1}, []string{"db"}}}

@@ -10,7 +10,8 @@
 //!   is closed sooner than that.
 //! - Nodes also report the addresses of unnamed polls and streams. There are several replicas if two polls wait at once,
 //!   if an address returns after another one was seen, or if many addresses appear in a short time. A replica that moves
-//!   or is replaced does none of that.
+//!   or is replaced does none of that. This counts only once a rotation has been acknowledged without a name, because the
+//!   libraries' revocation sets poll without a name beside a named handler or pool.
 
 use std::collections::BTreeMap;
 
@@ -33,8 +34,10 @@ const ADDRESS_RETURNS_WITHIN: Span = Span::hours(1);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnnamedStreams {
     nodes: Vec<NodeStreams>,
-    /// When it was last certain that there were several replicas.
+    /// When streams last made it certain that there were several replicas.
     certain_at: Option<Time>,
+    /// When polls or addresses last showed several readers.
+    several_readers_at: Option<Time>,
     /// The addresses of its unnamed readers, each with the time at which it followed the one before. Bounded.
     addresses: Vec<(String, Time)>,
     /// The highest revision that was enforced without an instance name.
@@ -123,7 +126,7 @@ impl UnnamedStreams {
             self.addresses.push((reader.address.clone(), now));
         }
         if are_several {
-            self.certain_at = Some(now);
+            self.several_readers_at = Some(now);
         }
     }
 }
@@ -137,7 +140,7 @@ impl UnnamedReader {
         let has_moved = known.addresses.last().is_none_or(|(address, _)| *address != self.address);
         state.has_restart_budget()
             && (has_moved || self.has_concurrent_polls)
-            && known.certain_at.is_none_or(|at| now.since(at) >= REPORT_INTERVAL)
+            && known.several_readers_at.is_none_or(|at| now.since(at) >= REPORT_INTERVAL)
     }
 }
 
@@ -145,16 +148,19 @@ impl State {
     /// The required consumers for which one unnamed replica may acknowledge the rotation although others have not switched.
     #[must_use]
     pub fn consumers_with_unnamed_replicas(&self, rotation: &Rotation) -> Vec<String> {
-        let has_several = |streams: &UnnamedStreams| {
+        let is_recent =
+            |at: Option<Time>| at.is_some_and(|at| at.plus(caps::INSTANCE_TTL) >= rotation.started);
+        let has_several = |streams: &UnnamedStreams, revision: u64| {
             streams.time_together(self.now()).is_some()
-                || streams.certain_at.is_some_and(|at| at.plus(caps::INSTANCE_TTL) >= rotation.started)
+                || is_recent(streams.certain_at)
+                || (streams.enforced_up_to >= revision && is_recent(streams.several_readers_at))
         };
         // A consumer that declares several instances cannot acknowledge without a name.
         self.required_receipts(rotation)
             .filter(|(consumer, revision)| {
                 consumer.instances <= 1
                     && !consumer.waived.contains(revision)
-                    && has_several(&consumer.unnamed_streams)
+                    && has_several(&consumer.unnamed_streams, *revision)
             })
             .map(|(consumer, _)| consumer.name.to_string())
             .collect()

@@ -110,6 +110,16 @@ fn unnamed_pollers_get_the_full_overlap_unless_one_replica_could_have_made_their
 }
 
 #[test]
+fn unnamed_pollers_beside_a_named_replica_delay_nothing() {
+    let mut rollout = Rollout::rotating(0, &[]);
+    let reader =
+        UnnamedReader { consumer: name("edge"), address: "10.0.0.1".into(), has_concurrent_polls: true };
+    rollout.machine.ok(ConfirmConnections { unnamed_readers: vec![reader], ..Default::default() });
+    rollout.enforce("a");
+    assert!(rollout.is_acknowledged());
+}
+
+#[test]
 fn the_history_says_when_an_unnamed_acknowledgement_stood_for_all_replicas() {
     for instance in ["", "a"] {
         let mut rollout = Rollout::rotating(0, &[]);
