@@ -117,6 +117,39 @@ async fn an_ended_lease_is_disabled_at_a_promoted_standby_that_missed_its_end() 
 }
 
 #[tokio::test]
+async fn a_replaced_password_is_replaced_again_at_a_promoted_standby_that_missed_it() {
+    for is_single_user in [true, false] {
+        let mut stage = ProviderFixture::new().await;
+        let run = if is_single_user { stage.single_user_rotation() } else { stage.alternating_rotation() };
+        let old = stage.publish_version(&run, None, 1).await;
+        let mut standby = stage.postgres.start_standby().await;
+        standby.stop().await;
+        let new = stage.publish_version(&run, None, 2).await;
+        stage.postgres.stop().await;
+        standby.start_existing().await;
+        stage.set_param("port", stage.postgres.port());
+        stage.set_param("standbys", standby.address());
+        let mut retry = RotationContext { retiring: vec![old.clone()], survivor: Some(new.clone()), ..run };
+        retry.proof.versions.entry(1).or_default().retired = Some(Time(0));
+        // Without a primary, the step still has to succeed, so that the sessions at the standby are closed next.
+        expect_success(&stage.perform(Step::Retire, &retry).await);
+
+        standby.promote().await;
+        assert!(can_log_in(&standby, &old).await);
+        let task = stage.task(Step::Retire, StepSubject::Rotation(retry));
+        assert!(!workers::steps::is_internal(&task, &workers::RealTools::default()));
+        expect_success(&perform(&task).await);
+        assert!(!can_log_in(&standby, &old).await && can_log_in(&standby, &new).await);
+
+        // A role that a person has disabled stays disabled.
+        let disable = format!("ALTER ROLE {} NOLOGIN", new.login.principal);
+        standby.admin().await.batch_execute(&disable).await.unwrap();
+        expect_success(&perform(&task).await);
+        assert!(!can_log_in(&standby, &new).await);
+    }
+}
+
+#[tokio::test]
 async fn with_two_primaries_rotation_waits_and_revocation_acts_on_both() {
     let mut stage = ProviderFixture::new().await;
     let run = stage.alternating_rotation();

@@ -89,6 +89,24 @@ fn a_replacement_is_created_while_a_retirement_is_pending_at_one_place() {
 }
 
 #[test]
+fn a_server_that_accepts_a_revoked_login_is_reported_beside_one_that_is_down() {
+    let mut machine = machine(alternating());
+    let id = revoke_partially(&mut machine);
+    machine.perform(id, &RENEWAL);
+    let follow_up = machine.credential().owed.unwrap();
+    let refused = observed(&[("a", PlaceStatus::Refused), ("b", PlaceStatus::NotReached)]);
+    for (proof, is_live) in [(super::machine::still_live(), true), (refused, false)] {
+        machine.wait_for_retry(follow_up);
+        machine.perform(follow_up, &[Step::Retire]);
+        machine.attempt(Job::Rotation(follow_up), Step::Sever, observed(&[("b", PlaceStatus::NotReached)]));
+        machine.attempt(Job::Rotation(follow_up), Step::ProveRefused, proof);
+        let text = finding_texts(&machine, Kind::EndOutstanding).remove(0);
+        assert!(text.contains("b: no answer"), "{text}");
+        assert_eq!(text.contains("it still logs in"), is_live, "{text}");
+    }
+}
+
+#[test]
 fn a_pending_retirement_neither_blocks_nor_runs_concurrently_with_a_rotation() {
     let mut machine = machine(overlapping());
     let id = revoke_partially(&mut machine);
