@@ -64,7 +64,12 @@ impl<'a> FindingSearch<'a> {
             })?;
             (self.advise_on_retirement(rotation), reason, format!("revolve rotation get {}", rotation.id))
         } else {
-            let all: Vec<String> = unreachable.into_iter().collect();
+            // A proof that finds the version working records no places, so only the history names that server.
+            let last_proof =
+                rotation.history.iter().rfind(|entry| entry.stage == RotationStage::ProveRefused);
+            let still_live =
+                last_proof.filter(|entry| entry.is_still_live).map(|entry| entry.note.describe());
+            let all: Vec<String> = still_live.into_iter().chain(unreachable).collect();
             let advice = if self.state.is_certificate(&rotation.credential) {
                 "check that the issuer has revoked it and that the target's `addresses` serve its replacement"
             } else {

@@ -34,7 +34,8 @@ pub fn is_internal(task: &StepTask, tools: &dyn StepTools) -> bool {
     }
 }
 
-/// Whether the new password has replaced every login that the rotation has to end.
+/// Whether the new password has replaced every login that the rotation has to end. A retirement that is repeated has to
+/// check that at the target.
 fn is_overwritten(rotation: &RotationContext, rules: KeyRules) -> bool {
     let Some(survivor) = &rotation.survivor else { return false };
     rules.has_one_password
@@ -42,6 +43,7 @@ fn is_overwritten(rotation: &RotationContext, rules: KeyRules) -> bool {
         && rules.usable_after == Span(0)
         && rotation.inherited.is_empty()
         && rotation.proof.revived.is_empty()
+        && rotation.retiring.iter().all(|old| rotation.proof.evidence_of(old.number).retired.is_none())
         && rotation
             .retiring
             .iter()

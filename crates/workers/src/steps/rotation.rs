@@ -331,6 +331,29 @@ async fn restore_overwritten(
     }
 }
 
+/// A server that is promoted before it has replayed a new password has the old one again. Only setting the new one ends
+/// that. Returns a note if it did so.
+async fn repeat_lost_install(
+    rotation: &RotationContext,
+    version: &OpenedVersion,
+    provider: &dyn Provider,
+) -> Result<Option<String>, Fault> {
+    let name = &version.login.principal;
+    let is_repeat = rotation.proof.evidence_of(version.number).retired.is_some();
+    let Some(survivor) = rotation.survivor.as_ref().filter(|it| it.login.principal == *name) else {
+        return Ok(None);
+    };
+    // If both are refused, a person may have disabled the user or changed its password on purpose.
+    let is_lost = is_repeat
+        && matches!(provider.probe(&survivor.login).await, Probe::Refused(_))
+        && provider.probe(&version.login).await.is_accepted();
+    if !is_lost {
+        return Ok(None);
+    }
+    provider.install(&install_request(rotation, &survivor.login)).await?;
+    Ok(Some(format!("version {} was set again as the password of `{name}`", survivor.number)))
+}
+
 async fn retire(
     task: &StepTask,
     rotation: &RotationContext,
@@ -347,6 +370,9 @@ async fn retire(
         }
         if origin == ValueOrigin::Generated {
             notes.extend(restore_overwritten(rotation, version, provider).await?);
+        }
+        if rules.has_one_password {
+            notes.extend(Box::pin(repeat_lost_install(rotation, version, provider)).await?);
         }
         if origin == ValueOrigin::Issued
             && let Some(reason) =
