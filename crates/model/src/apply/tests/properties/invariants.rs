@@ -186,6 +186,11 @@ fn check_versions(before: &State, after: &State, command: &Command) {
             VersionState::Destroyed => new.state == VersionState::Destroyed,
         };
         assert!(legal, "{key:?} went from {:?} to {:?}", old.state, new.state);
+        let was_published = matches!(old.state, VersionState::Active | VersionState::Tainted);
+        let is_retired = matches!(command, Command::FinishAttempt(_)) && new.state == VersionState::Revoked;
+        if before.level() >= Level::SIXTH && was_published && is_retired {
+            assert!(new.revoked_revision.is_some(), "{key:?} has left the snapshot without an event");
+        }
         if old.state.is_live() && !new.state.is_live() && !is_revoked_as_leaked(after, new) {
             check_retirement(before, new, command);
         }
