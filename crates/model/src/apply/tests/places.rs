@@ -3,7 +3,7 @@
 use super::machine::{Machine, alternating, consumer, name, overlapping, revoke};
 use crate::{
     command::{PutConsumer, RaiseLevel},
-    feed::event::{ReasonCode, RevocationSubject},
+    feed::event::{EventKind, ReasonCode, RevocationSubject},
     finding::Kind,
     level::Level,
     name::RotationId,
@@ -103,6 +103,31 @@ fn a_server_that_accepts_a_revoked_login_is_reported_beside_one_that_is_down() {
         let text = finding_texts(&machine, Kind::EndOutstanding).remove(0);
         assert!(text.contains("b: no answer"), "{text}");
         assert_eq!(text.contains("it still logs in"), is_live, "{text}");
+    }
+}
+
+#[test]
+fn the_end_of_a_version_is_announced_once_and_without_waiting_for_its_proof() {
+    for strategy in [super::machine::single(), alternating(), overlapping()] {
+        let mut machine = machine(strategy);
+        let announced = [EventKind::CredentialRotated, EventKind::CredentialRevoked];
+        let id = machine.trigger();
+        machine.perform(id, &RENEWAL);
+        machine.wait(Span::hours(1));
+        if machine.stage(id) == RotationStage::Drain {
+            machine.perform(id, &[Step::Watch]);
+        }
+        machine.perform(id, &[Step::Retire]);
+        assert_eq!(machine.feed(), announced);
+
+        machine.perform(id, &[Step::Sever]);
+        let proof = observed(&[("a", PlaceStatus::Refused), ("b", PlaceStatus::NotReached)]);
+        machine.attempt(Job::Rotation(id), Step::ProveRefused, proof);
+        let follow_up = machine.credential().owed.unwrap();
+        machine.wait_for_retry(follow_up);
+        machine.perform(follow_up, &[Step::Retire, Step::Sever, Step::ProveRefused]);
+        assert_eq!(machine.version_state(1), VersionState::Destroyed);
+        assert_eq!(machine.feed(), announced);
     }
 }
 

@@ -4,6 +4,7 @@ use crate::{
     State,
     feed::event::{EventKind, EventSubject, ReasonCode},
     hooks::{self, CoreEvent},
+    level::Level,
     process::{
         attempt::{Job, PlaceStatus},
         rotation::{Rotation, RotationOrder, RotationStage},
@@ -26,6 +27,7 @@ impl State {
                     version.revoked.get_or_insert(now);
                 });
                 self.announce_dropped_keys(rotation, &rotation.retiring);
+                self.announce_retired_versions(rotation);
             }
             RotationStage::ProveRefused => {
                 self.mark_inherited_untested(rotation);
@@ -102,6 +104,24 @@ impl State {
             ack_within,
         );
         self.reissue_certificates(rotation);
+    }
+
+    /// A retired version has left the feed's snapshot. From feature level 6 on, its event does not wait for the proof,
+    /// which is pending for as long as a server is down.
+    fn announce_retired_versions(&mut self, rotation: &Rotation) {
+        if self.level() < Level::SIXTH {
+            return;
+        }
+        for &number in &rotation.retiring {
+            let key = (rotation.credential.clone(), number);
+            if self.versions().get(&key).is_some_and(|it| !it.is_destroyed() && it.revoked_revision.is_none())
+            {
+                let subject = EventSubject::Version { credential: key.0.clone(), version: number };
+                let (kind, ack_within) = (EventKind::CredentialRevoked, rotation.policy.ack_within);
+                let revision = self.append_event(kind, subject, ReasonCode::Superseded, None, ack_within);
+                self.update_version(&key, |version| version.revoked_revision = revision);
+            }
+        }
     }
 
     /// Destroys the old versions, except those that still have to be retired or tested at some place.
