@@ -174,3 +174,17 @@ def test_another_consumers_feed_is_read_without_acknowledging() -> None:
     script = Script(page((0, 1), up_to=1))
     assert revisions(script, Feed(Servers(NODES), {"observe": "orders-api"}), 1) == [1]
     assert [request.query.get("consumer") for request in script.requests] == ["orders-api"]
+
+
+def test_only_a_reader_that_may_acknowledge_without_a_name_counts_as_an_unnamed_replica() -> None:
+    cases: list[tuple[FollowOptions, bool, bool]] = [
+        ({}, False, True),
+        ({"instance": "web-1"}, False, True),
+        ({"instance": "web-1", "max_events": 1}, True, True),
+        ({"max_events": 1}, True, False),
+        ({}, True, False),
+    ]
+    for options, acknowledges, is_marked in cases:
+        script = Script(page((0, 1), up_to=1))
+        script.run(Feed(Servers(NODES), options, acknowledges=acknowledges).next())
+        assert ("revolve-untracked" in script.requests[0].headers) == is_marked

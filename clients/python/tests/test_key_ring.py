@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import subprocess
-from functools import partial
 
 import pytest
 from cluster import Cluster, eventually
@@ -40,12 +39,10 @@ def test_a_key_rotates_only_with_a_handler_that_loads_the_ring(cluster: Cluster)
         eventually(lambda: not revoked.is_revoked(NAME, 1))
         assert client.call("GET", "/v1/feed/snapshot")["versions"][0]["state"] == "tainted"
 
-        # Without a name, this reader and the revocation set would count as two replicas.
-        follow = partial(client.follow, key_rings=True, instance="signer")
-        *_, first = (client.key_ring(NAME) for _ in follow(max_events=2))
+        *_, first = (client.key_ring(NAME) for _ in client.follow(key_rings=True, max_events=2))
         eventually(lambda: not cluster.admin.get("credentials", NAME)["status"].get("rotation"))
         cluster.admin.trigger(NAME)
-        *_, second = (client.key_ring(NAME) for _ in follow(max_events=4))
+        *_, second = (client.key_ring(NAME) for _ in client.follow(key_rings=True, max_events=4))
         assert second.keys == (second.key, first.key)
         assert str(second.key) not in repr(second)
         client.report_reencryption(NAME, 2)

@@ -126,7 +126,9 @@ export class Feed {
     // Replicas without names would acknowledge for each other.
     this.#instance = instance || (this.#keepsRunning ? (defaults.generatedInstance ?? crypto.randomUUID()) : "");
     const keyRings = options.keyRings && KEY_RING_HEADERS;
-    this.#headers = { "revolve-renew-token": "1", ...keyRings, ...defaults.headers };
+    // Otherwise, a poll without a name counts as a replica that may acknowledge without one.
+    const untracked = !this.#keepsRunning && (this.#hasOwnName || !this.#acknowledges) && { "revolve-untracked": "1" };
+    this.#headers = { "revolve-renew-token": "1", ...untracked, ...keyRings, ...defaults.headers };
   }
 
   /** Loads the saved position, if there is one. */

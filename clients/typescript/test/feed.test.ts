@@ -133,6 +133,8 @@ test("only a long-running instance polls under its name, and it can leave", asyn
   const once = new Script(page([], 3));
   await follow(once, { instance: "pod-1", untilCaughtUp: true });
   assert.equal(once.requests[0]?.headers.has("revolve-instance"), false);
+  assert.equal(once.requests[0]?.headers.has("revolve-untracked"), true);
+  assert.equal(script.requests[0]?.headers.has("revolve-untracked"), false);
 });
 
 test("an event is not acknowledged when the loop exits before it is handled", async () => {

@@ -66,6 +66,8 @@ pub const STARTING_INSTANCE: &str = "revolve-starting-instance";
 pub const KEY_RINGS: &str = "revolve-key-rings";
 /// The header with which a poll or a gRPC stream of the feed also extends the reader's token.
 pub const RENEW_TOKEN: &str = "revolve-renew-token";
+/// The header that marks a poll of the feed whose reader never acknowledges without a name, and so is no unnamed replica.
+pub const UNTRACKED: &str = "revolve-untracked";
 /// The maximum size of an operator's request, chosen to fit a file of declarations.
 pub const REQUEST_BYTES: usize = 4 << 20;
 /// The maximum size of a message that a client accepts from a node. It must fit the response of `apply` for a whole

@@ -110,6 +110,9 @@ class Feed:
             self._instance = generated_instance or generate_instance_name()
         self._has_failed = False
         self._headers = {"revolve-renew-token": "1"} | (headers or {})
+        # Otherwise, a poll without a name counts as a replica that may acknowledge without one.
+        if not self._keeps_running and (self._has_own_name or not self._acknowledges):
+            self._headers["revolve-untracked"] = "1"
         if options.get("key_rings"):
             self._headers |= KEY_RING_HEADERS
         self._checkpoints = options.get("checkpoints")

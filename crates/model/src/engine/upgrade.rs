@@ -42,6 +42,7 @@ impl Apply for RaiseLevel {
         if reaches(Level::SIXTH) {
             state.convert_turns_to_states();
             state.record_effective_teams();
+            state.assume_unnamed_acknowledgements();
         }
         let since = state.now();
         let keeps_requiring_reviews = reaches(Level::SIXTH) && state.requires_reviews_by_default();

@@ -346,6 +346,7 @@ impl State {
                 && ack.receipt == Receipt::Enforced
                 && !consumer.channel.has_server_cursor()
             {
+                consumer.unnamed_streams.enforced_at = Some(self.now());
                 let highest = &mut consumer.unnamed_streams.enforced_up_to;
                 *highest = ack.ranges.iter().map(|(_, last)| *last).fold(*highest, u64::max);
             }

@@ -11,7 +11,11 @@
 //! - Nodes also report the addresses of unnamed polls and streams. There are several replicas if two polls wait at once,
 //!   if an address returns after another one was seen, or if many addresses appear in a short time. A replica that moves
 //!   or is replaced does none of that. This counts only once a rotation has been acknowledged without a name, because the
-//!   libraries' revocation sets poll without a name beside a named handler or pool.
+//!   revocation sets of libraries before 0.6 poll without a name beside a named handler or pool. Later ones mark their
+//!   polls, which nodes do not report.
+//! - A named replica does not acknowledge for an unnamed one. If the consumer has acknowledged without a name since the old
+//!   version was created, and still has an unnamed reader, the overlap goes on until that reader acknowledges too. A reader
+//!   that is busy switching does not poll, so it counts if it was seen at any time during the rotation.
 
 use std::collections::BTreeMap;
 
@@ -27,6 +31,8 @@ use crate::{
 const REPORT_INTERVAL: Span = Span::minutes(1);
 /// Longer than a node needs to notice that a connection is dead.
 const CERTAIN_AFTER: Span = Span::minutes(1);
+/// A reader that has not been reported for this long has stopped.
+const READER_GONE_AFTER: Span = Span::seconds(90);
 const MAX_ADDRESSES: usize = 16;
 /// An address that returns later than this after the last change may have been given to a replacement.
 const ADDRESS_RETURNS_WITHIN: Span = Span::hours(1);
@@ -42,6 +48,10 @@ pub struct UnnamedStreams {
     addresses: Vec<(String, Time)>,
     /// The highest revision that was enforced without an instance name.
     pub(super) enforced_up_to: u64,
+    /// When an event was last enforced without an instance name.
+    pub(super) enforced_at: Option<Time>,
+    /// When an unnamed reader was last reported. `None` once the last unnamed stream has closed.
+    read_at: Option<Time>,
 }
 
 /// A node has seen a poll or an open stream without an instance name.
@@ -78,6 +88,15 @@ impl NodeStreams {
 }
 
 impl UnnamedStreams {
+    pub(crate) fn has_reader(&self, now: Time) -> bool {
+        self.read_at.is_some_and(|at| now.since(at) < READER_GONE_AFTER)
+    }
+
+    /// Whether an overlap may be waiting for a reader, which has stopped since.
+    pub(super) fn has_lost_reader(&self, now: Time) -> bool {
+        self.enforced_at.is_some() && self.read_at.is_some() && !self.has_reader(now)
+    }
+
     /// How long two of the open streams are known to have been open together.
     fn time_together(&self, now: Time) -> Option<Span> {
         let recent = || self.nodes.iter().filter(move |it| it.is_recent(now));
@@ -105,6 +124,8 @@ impl UnnamedStreams {
         self.nodes.retain(|it| it.node != node && it.is_recent(now));
         if count > 0 {
             self.nodes.push(NodeStreams { node, count, since, seen: now });
+        } else if self.nodes.is_empty() {
+            self.read_at = None;
         }
         if self.time_together(now).is_some_and(|span| span >= CERTAIN_AFTER) {
             self.certain_at = Some(now);
@@ -112,6 +133,7 @@ impl UnnamedStreams {
     }
 
     fn record_reader(&mut self, reader: &UnnamedReader, now: Time) {
+        self.read_at = Some(now);
         let mut are_several = reader.has_concurrent_polls;
         let last = self.addresses.last();
         if last.is_none_or(|(address, _)| *address != reader.address) {
@@ -132,20 +154,26 @@ impl UnnamedStreams {
 }
 
 impl UnnamedReader {
-    /// Whether a node has to report it. Once several replicas are known, that is confirmed only once a minute.
+    /// Whether a node has to report it. What is known is confirmed on the full minute, and after an event if the reader may
+    /// be one that acknowledges.
     #[must_use]
     pub fn is_news(&self, state: &State, now: Time) -> bool {
         let Some(consumer) = state.consumers().get(&self.consumer) else { return false };
         let known = &consumer.unnamed_streams;
         let has_moved = known.addresses.last().is_none_or(|(address, _)| *address != self.address);
-        state.has_restart_budget()
-            && (has_moved || self.has_concurrent_polls)
-            && known.several_readers_at.is_none_or(|at| now.since(at) >= REPORT_INTERVAL)
+        let may_show_several = (has_moved || self.has_concurrent_polls)
+            && known.several_readers_at.is_none_or(|at| now.since(at) >= REPORT_INTERVAL);
+        let newest_event = state.events().get(&state.revision());
+        let is_due = known.read_at.is_none_or(|at| {
+            at.0 / REPORT_INTERVAL.0 < now.0 / REPORT_INTERVAL.0
+                || (known.enforced_at.is_some() && newest_event.is_some_and(|event| event.at > at))
+        });
+        state.has_restart_budget() && (may_show_several || is_due)
     }
 }
 
 impl State {
-    /// The required consumers for which one unnamed replica may acknowledge the rotation although others have not switched.
+    /// The required consumers for which one replica may acknowledge the rotation although an unnamed one has not switched.
     #[must_use]
     pub fn consumers_with_unnamed_replicas(&self, rotation: &Rotation) -> Vec<String> {
         let is_recent =
@@ -155,12 +183,23 @@ impl State {
                 || is_recent(streams.certain_at)
                 || (streams.enforced_up_to >= revision && is_recent(streams.several_readers_at))
         };
+        let old_version =
+            rotation.from.and_then(|number| self.versions().get(&(rotation.credential.clone(), number)));
+        let is_unnamed_behind = |streams: &UnnamedStreams, revision: u64| {
+            let acknowledges =
+                streams.enforced_at.is_some_and(|at| old_version.is_some_and(|old| at >= old.created));
+            let still_reads =
+                streams.has_reader(self.now()) || streams.read_at.is_some_and(|at| at > rotation.started);
+            acknowledges && still_reads && streams.enforced_up_to < revision
+        };
         // A consumer that declares several instances cannot acknowledge without a name.
         self.required_receipts(rotation)
             .filter(|(consumer, revision)| {
+                let streams = &consumer.unnamed_streams;
                 consumer.instances <= 1
                     && !consumer.waived.contains(revision)
-                    && has_several(&consumer.unnamed_streams, *revision)
+                    && (has_several(streams, *revision)
+                        || (consumer.enforced.contains(*revision) && is_unnamed_behind(streams, *revision)))
             })
             .map(|(consumer, _)| consumer.name.to_string())
             .collect()
@@ -193,6 +232,18 @@ impl State {
             }
         }
         reports
+    }
+
+    /// Earlier feature levels do not record whether an acknowledgement had a name. Without a running instance, it probably
+    /// had none.
+    pub(crate) fn assume_unnamed_acknowledgements(&mut self) {
+        let unnamed = self.consumers().values().filter(|consumer| {
+            !consumer.channel.has_server_cursor() && self.running_instances(&consumer.name).next().is_none()
+        });
+        let answers: Vec<_> = unnamed.filter_map(|it| Some((it.name.clone(), it.last_answer?))).collect();
+        for (name, at) in answers {
+            self.update_consumer_progress(&name, |it| it.unnamed_streams.enforced_at = Some(at));
+        }
     }
 
     pub(super) fn record_unnamed_reader(&mut self, reader: &UnnamedReader) {

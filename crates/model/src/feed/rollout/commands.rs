@@ -138,13 +138,17 @@ impl Apply for ConfirmConnections {
                 }
             });
         }
-        for report in &self.unnamed_streams {
-            state.record_unnamed_streams(report);
-        }
         for reader in &self.unnamed_readers {
             state.record_unnamed_reader(reader);
         }
-        if !self.unnamed_streams.is_empty() || !self.unnamed_readers.is_empty() {
+        // These come last, because a stream that has just closed is still among the readers.
+        for report in &self.unnamed_streams {
+            state.record_unnamed_streams(report);
+        }
+        let has_lost_reader = self.connections.keys().any(|name| {
+            state.consumers().get(name).is_some_and(|it| it.unnamed_streams.has_lost_reader(state.now()))
+        });
+        if has_lost_reader || !self.unnamed_streams.is_empty() || !self.unnamed_readers.is_empty() {
             hooks::announce(state, CoreEvent::ConsumerProgressed);
         }
         Ok(CommandEffect::Changed)

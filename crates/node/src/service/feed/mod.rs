@@ -106,7 +106,9 @@ impl FeedHandler {
         let reader = instance::instance_report(&request, &view);
         let _connection =
             reader.as_ref().map(|it| self.context.connections.track(it, InstanceConnection::Polling));
-        let _unnamed = if let (FeedView::Own(consumer), None) = (&view, &reader) {
+        let _unnamed = if let (FeedView::Own(consumer), None) = (&view, &reader)
+            && !request.metadata().contains_key(api::UNTRACKED)
+        {
             Some(self.context.connections.track_unnamed(consumer, &call.address, true))
         } else {
             None

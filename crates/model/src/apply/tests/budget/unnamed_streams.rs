@@ -21,6 +21,15 @@ impl Rollout {
         entries
     }
 
+    fn poll_without_name(&mut self) {
+        self.machine.wait(Span::seconds(1));
+        let reader =
+            UnnamedReader { consumer: name("edge"), address: "10.0.0.1".into(), has_concurrent_polls: false };
+        if reader.is_news(&self.machine.state, self.machine.state.now()) {
+            self.machine.ok(ConfirmConnections { unnamed_readers: vec![reader], ..Default::default() });
+        }
+    }
+
     fn acknowledge_without_name(&mut self) {
         self.publish(&[]);
         self.enforce("");
@@ -117,6 +126,36 @@ fn unnamed_pollers_beside_a_named_replica_delay_nothing() {
     rollout.machine.ok(ConfirmConnections { unnamed_readers: vec![reader], ..Default::default() });
     rollout.enforce("a");
     assert!(rollout.is_acknowledged());
+}
+
+#[test]
+fn a_named_replica_does_not_acknowledge_for_an_unnamed_one_that_still_reads() {
+    for (level, still_reads) in [(Level::FIFTH, true), (Level::SIXTH, true), (Level::SIXTH, false)] {
+        let mut rollout = Rollout::start_with(Machine::alternating(), level, 0, &[]);
+        rollout.poll_without_name();
+        rollout.enforce("");
+        rollout.machine.wait(Span::hours(1));
+        rollout.machine.run(rollout.id);
+        assert_eq!(rollout.machine.stage(rollout.id), RotationStage::Settled);
+        rollout.machine.ok(RaiseLevel { to: Level::NEWEST });
+        rollout.poll_without_name();
+
+        rollout.join("a", WEB, 2);
+        rollout.publish(&[]);
+        rollout.report("a", Serving, 3, false);
+        rollout.enforce("a");
+        assert!(!rollout.is_acknowledged(), "{level:?}");
+        if still_reads {
+            rollout.poll_without_name();
+        }
+        for _ in 0..20 {
+            rollout.machine.wait(Span::seconds(5));
+            rollout.confirm(&["a"], true);
+        }
+        assert_eq!(rollout.is_acknowledged(), !still_reads, "{level:?}");
+        rollout.enforce("");
+        assert!(rollout.is_acknowledged(), "{level:?}");
+    }
 }
 
 #[test]
