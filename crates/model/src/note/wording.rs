@@ -156,6 +156,11 @@ pub(super) const WORDING: &[(NoteCode, &str)] = &[
     ),
     (NoteCode::ReplacementLost, "A restore may have lost a newer value of `{name}`. {advice}"),
     (
+        NoteCode::RotateWhenReady,
+        "Rotate the credential now. Until then, the connection pools of the client libraries may refuse to \
+         connect, and other applications keep what they have",
+    ),
+    (
         NoteCode::TemporaryUsersLost,
         "A restore may have lost leases or grants at `{target}`, so their users may still exist. If this \
          finding does not clear by itself, look in the leader's log for the cause or for users named \

@@ -395,3 +395,16 @@ fn each_restore_starts_a_newer_timeline_although_the_clock_has_not_advanced() {
         assert!(machine.state.timeline_id() > previous);
     }
 }
+
+#[test]
+fn a_restore_warns_that_pools_drop_a_lost_login() {
+    let warns = |machine: &Machine, kind| {
+        super::findings::findings_of(machine, kind).iter().any(|it| it.text.contains("connection pools"))
+    };
+    let mut machine = at_level_6(alternating());
+    restore_from_archive(&mut machine, false);
+    assert!(warns(&machine, Kind::RestoreUnconfirmed));
+    machine.ok(ConfirmRestore { reason: "checked".into() });
+    record_check(&mut machine, Liveness::Refused);
+    assert!(warns(&machine, Kind::SecretLost));
+}
