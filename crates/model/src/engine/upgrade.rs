@@ -50,6 +50,9 @@ impl Apply for RaiseLevel {
         if keeps_requiring_reviews {
             state.engine.levels.put(REVIEWS_REQUIRED_KEY, FeatureLevel { level: from, since });
         }
+        if reaches(Level::SIXTH) {
+            state.repeat_undone_holds();
+        }
         if self.to >= Level::SIXTH {
             // Overlaps that are already running get watched too.
             state.check_drains();

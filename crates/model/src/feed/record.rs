@@ -1,5 +1,7 @@
 //! Writes the revocations and events that other parts of the state have decided on.
 
+use std::collections::BTreeMap;
+
 use crate::{
     State, caps,
     feed::event::{CreateRevocation, Event, EventKind, EventSubject, ReasonCode, Revocation},
@@ -62,6 +64,20 @@ impl State {
         let (kind, about) = (EventKind::CredentialRevoked, event.about.clone());
         hold.revisions.extend(self.append_event(kind, about, ReasonCode::Hold, Some(id), ack_within));
         self.write_revocation(hold);
+    }
+
+    /// Repeats the holds that an event below feature level 6 has undone for readers.
+    pub(crate) fn repeat_undone_holds(&mut self) {
+        let mut last_events = BTreeMap::new();
+        for event in self.events().values() {
+            if let EventSubject::Version { credential, version } = &event.about {
+                last_events.insert((credential.clone(), *version), event.revision);
+            }
+        }
+        for ((credential, _), revision) in last_events {
+            let ack_within = self.rotation_policy_of(&credential).ack_within;
+            self.repeat_hold_after(revision, ack_within);
+        }
     }
 
     pub(crate) fn next_revocation_id(&mut self) -> RevocationId {

@@ -157,6 +157,23 @@ fn a_hold_is_announced_again_after_a_rotation_and_after_its_abort() {
 }
 
 #[test]
+fn an_upgrade_repeats_the_holds_that_an_event_has_undone() {
+    for (is_aborted, version) in [(false, 2), (true, 1)] {
+        let (mut machine, id) = rotate_during_hold(Level::FIFTH);
+        if is_aborted {
+            machine.ok(AbortRotation { id, reason: "not today".into() });
+            assert_eq!(machine.run(id), [Step::Rollback]);
+        }
+        let before = machine.state.revision();
+        machine.ok(RaiseLevel { to: Level::SIXTH });
+        let about = EventSubject::Version { credential: name("orders-db"), version };
+        let mut added = (before + 1..=machine.state.revision()).map(|revision| machine.event(revision));
+        assert!(added.any(|event| event.about == about && event.revocation == Some(HOLD)));
+        assert!(!machine.state.is_acked(machine.state.revocations().get(&HOLD).unwrap()));
+    }
+}
+
+#[test]
 fn a_rotation_without_an_overlap_is_refused_during_a_hold() {
     let mut machine = Machine::with_credential(single());
     machine.ok(RaiseLevel { to: Level::FIFTH });
