@@ -501,6 +501,16 @@ impl State {
         consumer.received.cursor() < self.history_starts_after()
     }
 
+    /// Marks the consumers whose cursor the cluster keeps as needing a snapshot. Others notice the skipped revisions of a
+    /// restore themselves.
+    pub(crate) fn require_snapshots_for_lost_events(&mut self) {
+        let pushed = self.consumers().values().filter(|consumer| consumer.channel.has_server_cursor());
+        let names: Vec<ConsumerName> = pushed.map(|consumer| consumer.name.clone()).collect();
+        for name in names {
+            self.resource.consumers.update(&name, |consumer| consumer.needs_snapshot = true);
+        }
+    }
+
     /// Marks the consumers that have not received the pruned `event` as needing a snapshot.
     pub(crate) fn require_snapshots_for_pruned(&mut self, event: &Event) {
         let needs_snapshot = |consumer: &&Consumer| {

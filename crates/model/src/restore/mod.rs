@@ -213,6 +213,9 @@ impl Apply for ConfirmRestore {
         } else {
             state.record_possibly_lost_users();
             state.retest_interrupted_candidates();
+            if state.may_lack_replacements() {
+                state.require_snapshots_for_lost_events();
+            }
         }
         state.flush_and_rebuild_derived();
         state.reevaluate_deferrals();

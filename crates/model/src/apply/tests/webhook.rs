@@ -13,6 +13,7 @@ use crate::{
     outcome::CommandEffect,
     refusal::Code,
     resource::consumer::{Channel, Subscription, Webhook},
+    restore::{ConfirmRestore, RecordRestore},
     time::Span,
 };
 
@@ -33,6 +34,26 @@ fn five_events() -> Machine {
 
 fn replay(after: u64) -> ReplayConsumer {
     ReplayConsumer { name: name("partner"), after }
+}
+
+#[test]
+fn a_webhook_gets_a_snapshot_once_a_restore_that_may_have_lost_events_is_confirmed() {
+    for (is_from_archive, has_loss) in [(false, false), (true, false), (false, true)] {
+        let mut machine = five_events();
+        machine.ok(RaiseLevel { to: Level::SIXTH });
+        let (head, backup_at) = (machine.state.ledger_head(), machine.now);
+        machine.ok(RecordRestore {
+            backup_at,
+            backup: head,
+            ledger: head,
+            accepted_loss: has_loss.then(|| "no ledger".into()),
+            is_from_archive,
+            is_rehearsal: false,
+        });
+        assert!(!machine.consumer("partner").needs_snapshot);
+        machine.ok(ConfirmRestore { reason: "checked".into() });
+        assert_eq!(machine.consumer("partner").needs_snapshot, is_from_archive || has_loss);
+    }
 }
 
 #[test]
