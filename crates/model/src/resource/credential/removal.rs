@@ -14,6 +14,7 @@ use crate::{
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     resource::{
+        consumer::Consumer,
         credential::{Credential, VersionState},
         replay,
         schedule::RemoveSchedule,
@@ -142,27 +143,32 @@ impl State {
         Ok(())
     }
 
-    /// A client library's pool drops its login as soon as a snapshot omits it. Such pools poll the feed, and list the
-    /// credentials that they watch.
-    fn check_not_watched_by_pool(&self, credential: &Credential) -> Result<(), Refusal> {
-        if self.level() < Level::SIXTH {
-            return Ok(());
+    /// A connected instance of the consumer whose pools use the credential. A client library's pool drops its login as soon
+    /// as a snapshot omits it. Such pools poll the feed, and list the credentials that they watch.
+    #[must_use]
+    pub fn instance_with_pool(&self, consumer: &Consumer, credential: &Credential) -> Option<&str> {
+        if self.level() < Level::SIXTH || !consumer.may_read(credential) {
+            return None;
         }
+        self.instances_of(&consumer.name).find_map(|(instance, row)| {
+            let is_polling =
+                row.status.connection == InstanceConnection::Polling && !row.status.is_gone(self.now());
+            (is_polling && row.credentials.contains(&credential.name)).then_some(instance)
+        })
+    }
+
+    fn check_not_watched_by_pool(&self, credential: &Credential) -> Result<(), Refusal> {
         let name = &credential.name;
-        for consumer in self.consumers().values().filter(|consumer| consumer.may_read(credential)) {
-            for (instance, row) in self.instances_of(&consumer.name) {
-                let is_polling =
-                    row.status.connection == InstanceConnection::Polling && !row.status.is_gone(self.now());
-                if is_polling && row.credentials.contains(name) {
-                    let message = format!(
-                        "instance `{instance}` of consumer `{}` watches credential `{name}`, and its connection \
-                         pools would lose their login: restart it with the login from `revolve secret get {name}`, \
-                         and without the watcher; a killed instance counts as connected for up to {}",
-                        consumer.name,
-                        caps::INSTANCE_GONE_AFTER
-                    );
-                    return refuse(Code::InUse, message);
-                }
+        for consumer in self.consumers().values() {
+            if let Some(instance) = self.instance_with_pool(consumer, credential) {
+                let message = format!(
+                    "instance `{instance}` of consumer `{}` watches credential `{name}`, and its connection \
+                     pools would lose their login: restart it with the login from `revolve secret get {name}`, \
+                     and without the watcher; a killed instance counts as connected for up to {}",
+                    consumer.name,
+                    caps::INSTANCE_GONE_AFTER
+                );
+                return refuse(Code::InUse, message);
             }
         }
         Ok(())

@@ -34,12 +34,16 @@ pub(super) fn add_notes(
         {
             notes.extend(narrow_subscription_warning(after, consumer));
             notes.extend(moved_consumer_warning(before, after, consumer));
+            let credentials = before.credentials().values();
+            notes.extend(credentials.filter_map(|it| stopped_pool_warning(before, after, consumer, it)));
         } else if let Command::PutIdentity(put) = command
             && before.identities().get(&put.name).is_some_and(|old| !old.has_same_team(put))
         {
             let credentials = after.credentials().values().filter(|row| row.identity == put.name);
             for credential in credentials {
                 notes.extend(lost_reader_warning(before, after, credential));
+                let consumers = after.consumers().values();
+                notes.extend(consumers.filter_map(|it| stopped_pool_warning(before, after, it, credential)));
                 notes.extend(moved_credential_warnings(before, after, credential, &put.owner));
                 notes.extend(kept_store_warnings(before, credential));
             }
@@ -99,6 +103,22 @@ fn lost_reader_warning(before: &State, after: &State, credential: &Credential) -
              `otherOwners`",
             credential.name,
             join_truncated(&names, MAX_NAMED)
+        )
+    })
+}
+
+fn stopped_pool_warning(
+    before: &State,
+    after: &State,
+    consumer: &Consumer,
+    credential: &Credential,
+) -> Option<String> {
+    let instance = before.instance_with_pool(before.consumers().get(&consumer.name)?, credential)?;
+    after.instance_with_pool(consumer, credential).is_none().then(|| {
+        format!(
+            "this stops a running application: the connection pools of consumer `{}`, such as those of instance \
+             `{instance}`, lose the login of `{}` at once",
+            consumer.name, credential.name
         )
     })
 }

@@ -375,7 +375,14 @@ async fn a_subscription_follows_the_owners_and_the_plan_names_the_readers() {
         assert_eq!(readers().await, expected);
     }
 
+    let pool = model::command::ReportInstance {
+        consumer: "billing-app".parse().unwrap(),
+        instance: "pod-1".into(),
+        credentials: vec!["job-billing".parse().unwrap()],
+    };
+    estate.node.cluster.apply("test", pool.into()).unwrap();
     let moved = notes(&estate.apply("admin", vec![team_identity("billing", "shop")]).await.unwrap());
+    assert!(moved.contains("`pod-1`, lose the login of `job-billing` at once"), "{moved}");
     assert!(moved.contains("no longer delivered to consumer `billing-app`"), "{moved}");
     assert!(moved.contains("consumer `shop-app` of team-shop can now read"), "{moved}");
     assert_eq!(readers().await, ["shop-app", "labelled"]);
