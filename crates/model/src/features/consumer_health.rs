@@ -94,7 +94,9 @@ impl ConsumerHealth {
             InstanceHealth::Stopped => None,
         });
         let running = state.running_instances(&consumer.name).count();
-        let worst = instances.min().unwrap_or(Self::NotConnected);
+        let unnamed =
+            if consumer.unnamed_streams.has_reader(now) { Self::Connected } else { Self::NotConnected };
+        let worst = instances.min().unwrap_or(unnamed);
         if running < consumer.instances as usize { worst.min(Self::InstancesMissing) } else { worst }
     }
 }

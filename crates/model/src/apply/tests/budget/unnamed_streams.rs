@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::{feed::unnamed_streams::UnnamedReader, name::NodeId};
+use crate::{features::consumer_health::ConsumerHealth, feed::unnamed_streams::UnnamedReader, name::NodeId};
 
 impl Rollout {
     /// For some seconds, each of these nodes has this many unnamed streams. Returns the number of log entries.
@@ -167,4 +167,20 @@ fn the_history_says_when_an_unnamed_acknowledgement_stood_for_all_replicas() {
         let says_so = history.iter().any(|it| it.note.describe().contains("taken for all replicas of edge"));
         assert_eq!(says_so, instance.is_empty());
     }
+}
+
+#[test]
+fn a_consumer_is_connected_while_an_unnamed_replica_polls() {
+    let mut rollout = Rollout::rotating(0, &[]);
+    rollout.enforce("");
+    rollout.machine.wait(Span::minutes(1));
+    let health = |machine: &Machine| {
+        ConsumerHealth::of_consumer(&machine.state, &machine.consumer("edge"), machine.now)
+    };
+    for _ in 0..200 {
+        rollout.poll_without_name();
+        assert_eq!(health(&rollout.machine), ConsumerHealth::Connected);
+    }
+    rollout.machine.wait(Span::minutes(2));
+    assert_eq!(health(&rollout.machine), ConsumerHealth::NotConnected);
 }
