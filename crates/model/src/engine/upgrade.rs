@@ -42,12 +42,16 @@ impl Apply for RaiseLevel {
         if reaches(Level::SIXTH) {
             state.convert_turns_to_states();
             state.record_effective_teams();
+            state.assume_unnamed_acknowledgements();
         }
         let since = state.now();
         let keeps_requiring_reviews = reaches(Level::SIXTH) && state.requires_reviews_by_default();
         state.engine.levels.put(0, FeatureLevel { level: self.to, since });
         if keeps_requiring_reviews {
             state.engine.levels.put(REVIEWS_REQUIRED_KEY, FeatureLevel { level: from, since });
+        }
+        if reaches(Level::SIXTH) {
+            state.repeat_undone_holds();
         }
         if self.to >= Level::SIXTH {
             // Overlaps that are already running get watched too.

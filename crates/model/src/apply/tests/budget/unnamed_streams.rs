@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::{feed::unnamed_streams::UnnamedReader, name::NodeId};
+use crate::{features::consumer_health::ConsumerHealth, feed::unnamed_streams::UnnamedReader, name::NodeId};
 
 impl Rollout {
     /// For some seconds, each of these nodes has this many unnamed streams. Returns the number of log entries.
@@ -19,6 +19,15 @@ impl Rollout {
             }
         }
         entries
+    }
+
+    fn poll_without_name(&mut self) {
+        self.machine.wait(Span::seconds(1));
+        let reader =
+            UnnamedReader { consumer: name("edge"), address: "10.0.0.1".into(), has_concurrent_polls: false };
+        if reader.is_news(&self.machine.state, self.machine.state.now()) {
+            self.machine.ok(ConfirmConnections { unnamed_readers: vec![reader], ..Default::default() });
+        }
     }
 
     fn acknowledge_without_name(&mut self) {
@@ -120,6 +129,36 @@ fn unnamed_pollers_beside_a_named_replica_delay_nothing() {
 }
 
 #[test]
+fn a_named_replica_does_not_acknowledge_for_an_unnamed_one_that_still_reads() {
+    for (level, still_reads) in [(Level::FIFTH, true), (Level::SIXTH, true), (Level::SIXTH, false)] {
+        let mut rollout = Rollout::start_with(Machine::alternating(), level, 0, &[]);
+        rollout.poll_without_name();
+        rollout.enforce("");
+        rollout.machine.wait(Span::hours(1));
+        rollout.machine.run(rollout.id);
+        assert_eq!(rollout.machine.stage(rollout.id), RotationStage::Settled);
+        rollout.machine.ok(RaiseLevel { to: Level::NEWEST });
+        rollout.poll_without_name();
+
+        rollout.join("a", WEB, 2);
+        rollout.publish(&[]);
+        rollout.report("a", Serving, 3, false);
+        rollout.enforce("a");
+        assert!(!rollout.is_acknowledged(), "{level:?}");
+        if still_reads {
+            rollout.poll_without_name();
+        }
+        for _ in 0..20 {
+            rollout.machine.wait(Span::seconds(5));
+            rollout.confirm(&["a"], true);
+        }
+        assert_eq!(rollout.is_acknowledged(), !still_reads, "{level:?}");
+        rollout.enforce("");
+        assert!(rollout.is_acknowledged(), "{level:?}");
+    }
+}
+
+#[test]
 fn the_history_says_when_an_unnamed_acknowledgement_stood_for_all_replicas() {
     for instance in ["", "a"] {
         let mut rollout = Rollout::rotating(0, &[]);
@@ -128,4 +167,20 @@ fn the_history_says_when_an_unnamed_acknowledgement_stood_for_all_replicas() {
         let says_so = history.iter().any(|it| it.note.describe().contains("taken for all replicas of edge"));
         assert_eq!(says_so, instance.is_empty());
     }
+}
+
+#[test]
+fn a_consumer_is_connected_while_an_unnamed_replica_polls() {
+    let mut rollout = Rollout::rotating(0, &[]);
+    rollout.enforce("");
+    rollout.machine.wait(Span::minutes(1));
+    let health = |machine: &Machine| {
+        ConsumerHealth::of_consumer(&machine.state, &machine.consumer("edge"), machine.now)
+    };
+    for _ in 0..200 {
+        rollout.poll_without_name();
+        assert_eq!(health(&rollout.machine), ConsumerHealth::Connected);
+    }
+    rollout.machine.wait(Span::minutes(2));
+    assert_eq!(health(&rollout.machine), ConsumerHealth::NotConnected);
 }
