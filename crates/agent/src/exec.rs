@@ -22,6 +22,7 @@ use crate::{
     child::{ChildAction, ChildRequest, ChildSupervisor, ProgramSpec, supervise},
     config::{DEFAULT_GRACE, warn_unnotified},
     error::SinkError,
+    fetch::UNREGISTERED_INSTANCE,
     follow::{FeedFollower, FollowerOptions},
     host_name,
     instance::program_id,
@@ -64,9 +65,17 @@ pub async fn run_service(
     {
         warn_unnotified(&config.credentials.join(", "), "use `--on-rotation signal NAME` or `--check`");
     }
+    let can_switch = config.on_rotation != OnRotation::Nothing || config.files.is_some();
     let (sink, mut requests) = create_sink(config)?;
     let credentials = sink.credentials();
-    let instance = if consumer.is_some() { instance.map_or_else(host_name, Ok)? } else { String::new() };
+    let instance = if consumer.is_some() {
+        instance.map_or_else(host_name, Ok)?
+    } else if can_switch {
+        UNREGISTERED_INSTANCE.to_owned()
+    } else {
+        // Without a name it starts with the current version even during a halt, because it could never leave the old one.
+        String::new()
+    };
     let words = program.argv.iter().map(|word| word.as_encoded_bytes());
     let options = FollowerOptions {
         instance,

@@ -8,6 +8,9 @@ use tokio::time::timeout;
 use super::value::CredentialValue;
 use crate::AgentError;
 
+/// The name under which a program starts if the cluster does not know it as an instance.
+pub const UNREGISTERED_INSTANCE: &str = "(unregistered)";
+
 pub enum FetchResult {
     Value(CredentialValue),
     /// No valid version exists, for this reason.

@@ -13,7 +13,7 @@ use revolve_client::{
 use tokio::time::{Instant, sleep, timeout};
 
 use super::value::CredentialValue;
-use crate::{AgentError, Connector};
+use crate::{AgentError, Connector, fetch::UNREGISTERED_INSTANCE};
 
 const DEFAULT_TTL: Duration = Duration::from_secs(60);
 /// Maximum heartbeat interval, which bounds how long a revocation goes unnoticed.
@@ -47,14 +47,14 @@ impl<'a, C: Connector> JobRun<'a, C> {
         }
     }
 
-    /// Fetches the current values, and starts jobs that keep exactly these versions valid.
+    /// Fetches the values to start with, and starts jobs that keep exactly these versions valid.
     pub(super) async fn start(&mut self, credentials: &[String]) -> Result<Vec<CredentialValue>, AgentError> {
         let client = self.connector.connect()?;
         let mut values = Vec::new();
         for credential in credentials {
             let get_secret = GetSecretRequest { credential: credential.clone() };
             let (request, secret) = retry_job_start(async || {
-                let secret = client.get_secret(get_secret.clone()).await?;
+                let secret = client.get_secret_to_start(UNREGISTERED_INSTANCE, credential).await?;
                 let request = StartJobRequest {
                     credential: credential.clone(),
                     name: self.name.clone(),

@@ -241,6 +241,19 @@ impl<H: ValueSink> FeedFollower<H> {
         }
     }
 
+    /// Whether the application needs a value without having been given a turn, so that the cluster has to choose one
+    /// that works.
+    fn is_starting(&self, name: &str, pending: &PendingWork) -> bool {
+        // After a reboot, the agent's state still names a version whose files are gone.
+        let lacks_value = self.sink.installed(name).is_none_or(|installed| {
+            !installed.is_in_use && pending.failure.is_none() && Some(installed.version) < pending.current
+        });
+        // A program that is no instance gets no turn, so it repeats the request until the halt has ended.
+        let awaits_end_of_halt = !self.is_known_instance() && pending.has_started_behind();
+        // Only a follower that knows the current version can tell that it has got an older one.
+        (lacks_value || awaits_end_of_halt) && pending.current.is_some() && !self.options.instance.is_empty()
+    }
+
     /// Returns the value whose installation failed, if any, or else fetches the newest. Fails on a permanent error
     /// while no application is running yet.
     pub(super) async fn fetch_or_reuse(
@@ -253,15 +266,14 @@ impl<H: ValueSink> FeedFollower<H> {
         if let Some(value) = pending.failed_value.take() {
             return Ok(FetchResult::Value(value));
         }
-        // Only an instance that knows the current version can tell that it has got an older one.
-        let is_starting =
-            self.is_known_instance() && self.sink.installed(name).is_none() && pending.current.is_some();
+        let is_starting = self.is_starting(name, pending);
         let fetched =
             fetch_value(client, name, is_starting.then_some(self.options.instance.as_str()), limit).await;
         if let FetchResult::Value(value) = &fetched {
             let is_behind = is_starting && value.ring().is_none() && Some(value.version) < pending.current;
+            let was_behind = pending.has_started_behind();
             pending.start_version = is_behind.then_some(value.version);
-            if is_behind {
+            if is_behind && !was_behind {
                 tracing::warn!(
                     credential = name,
                     "the rollout has halted, so starting with the previous version"

@@ -161,6 +161,42 @@ async fn after_a_crash_only_the_failed_replica_starts_with_the_new_version() {
     assert!(all_use(&env, &["worker", names[0], names[1]], &env.secret().await.password));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn every_way_to_start_during_a_halt_gets_the_old_version() {
+    let env = start(1).await;
+    let (_application, mut agent) = (env.application(), env.agent());
+    wait_until_serving(&env, 1).await;
+    let old = env.secret().await;
+
+    // The agent's host reboots, which empties /run but keeps the state.
+    assert!(agent.stop(WITHIN).await.success());
+    fs::remove_file(env.path("db.env")).unwrap();
+    let id = env.trigger().await;
+    env.wait_for_rotation(&id, "published", |it| it.stage == "drain").await;
+    let new = env.secret().await;
+    env.stage.set_passwords(&old.username, &[&old.password]).await;
+    let check = || env.stage.cluster.cli(["credential", "check", CREDENTIAL]).status;
+    assert!(!check().success());
+
+    let _agent = env.agent();
+    let spawn = |name: &str, flags: &[&str]| {
+        let mut command = env.revolve(["exec", "--credential", CREDENTIAL]);
+        command.args(flags).args(["--", "bash", "-c", REPLICA, name]);
+        Child::spawn(name, env.folder.path(), command)
+    };
+    let (mut job, _listener) = (spawn("job", &["--job", "import"]), spawn("listener", &[]));
+    wait_for_lines(&env, 2).await;
+    assert!(all_use(&env, &["job", "listener"], &old.password));
+    eventually("the agent's file", WITHIN, async || env.path("db.env").exists()).await;
+    assert!(read(&env.path("db.env")).contains(&old.password), "the agent has written the refused version");
+
+    job.stop(WITHIN).await;
+    env.stage.set_passwords(&old.username, &[&old.password, &new.password]).await;
+    assert!(check().success());
+    env.wait_until_settled(&id).await;
+    eventually("the listener to switch", WITHIN, async || all_use(&env, &["listener"], &new.password)).await;
+}
+
 #[tokio::test]
 async fn a_command_that_finishes_after_its_restart_does_not_halt_the_rollout() {
     let env = start(1).await;

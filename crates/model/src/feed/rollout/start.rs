@@ -7,6 +7,7 @@
 //!   if a replica keeps the service up meanwhile, or if it has no replicas.
 //! - While those tests are being repeated, a starting instance has to wait, because they may end the old version.
 //! - A client library's pool starts with the old version during every halt, because it tests the new one before it switches.
+//!   So does a job, and a program under `revolve exec` that is no instance.
 //! - A version that is revoked, on hold or exposed is never chosen.
 //!
 //! An instance that starts with the old version then asks for a turn like any other. Only a read that says that it is an

@@ -181,7 +181,9 @@ impl State {
             return refuse(Code::NoSecret, format!("credential `{name}` has no active version"));
         };
         let is_in_use = credential.current == Some(version)
-            || overlap.is_some_and(|rotation| rotation.retiring.contains(&version));
+            || overlap.is_some_and(|rotation| rotation.retiring.contains(&version))
+            // A halt can outlast the overlap.
+            || self.old_version_to_start_with((consumer, ""), credential).is_some_and(|it| it.number == version);
         if !is_in_use {
             let message = format!("version {version} of `{name}` is not in use: read the current one");
             return refuse(Code::NoSecret, message);

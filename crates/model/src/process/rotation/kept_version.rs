@@ -51,7 +51,7 @@ impl State {
         self.versions().get(&(credential.clone(), rotation.from?))
     }
 
-    /// Names an instance that may have started with the kept version, and so has to switch before that ends.
+    /// Names an instance or job that may have started with the kept version, and so has to switch before that ends.
     #[must_use]
     pub fn fallback_user_of(&self, rotation: &Rotation) -> Option<String> {
         if !self.has_fallback_version(rotation) {
@@ -71,7 +71,7 @@ impl State {
                 return Some(format!("instance `{instance}` of consumer `{consumer}`"));
             }
         }
-        None
+        self.jobs_of(&credential.name).find(|job| Some(job.version) == rotation.from).map(ToString::to_string)
     }
 
     pub(super) fn has_fallback_version(&self, rotation: &Rotation) -> bool {

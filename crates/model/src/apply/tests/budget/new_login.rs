@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     apply::tests::machine::{alternating, failed, unknown},
-    command::{LoginCheckResult, PutStore, RecordLoginChecks},
+    command::{LoginCheckResult, PutStore, RecordLoginChecks, StartJob},
     process::attempt::{FailureClass, KeepReason, Liveness, StepFailure},
     resource::credential::SecretPlacement,
 };
@@ -176,6 +176,23 @@ fn a_library_starts_with_the_old_version_during_a_halt_unless_that_is_exposed() 
         assert_eq!(start_version(&rollout), 1, "{instance}");
         rollout.machine.state.waive_reader_guard(rollout.id);
         assert_eq!(start_version(&rollout), 2, "{instance}");
+    }
+}
+
+#[test]
+fn a_job_can_start_with_the_old_version_for_as_long_as_the_halt_lasts() {
+    for (waited, stage) in [(Span(0), RotationStage::Drain), (Span::hours(2), RotationStage::Quarantined)] {
+        let mut rollout = Rollout::rotating(2, &["a", "b"]);
+        rollout.fail("a");
+        rollout.machine.wait(waited);
+        assert_eq!(rollout.machine.stage(rollout.id), stage);
+        rollout.machine.ok(StartJob {
+            credential: name("orders-db"),
+            name: name("import"),
+            consumer: name("edge"),
+            version: Some(1),
+            ttl: Span(0),
+        });
     }
 }
 
