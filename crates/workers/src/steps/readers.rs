@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// A store that does not respond must not use up the step's time, or the failure would not name it.
-const STORE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause before a retirement checks again for users of the old login. Each check is written to the log.
 const PAUSE_WHILE_USED: Span = Span::seconds(30);
 

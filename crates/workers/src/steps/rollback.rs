@@ -4,7 +4,10 @@ use model::{
     process::attempt::{FailureClass, PlaceObservation, StepOutcome, UnfinishedStep, VersionObservation},
     time::Span,
 };
-use provider_sdk::{Fault, KeyRules, Login, Probe, Provider, RetireRequest, ValueOrigin};
+use provider_sdk::{
+    Fault, KeyRules, Login, Probe, Provider, RetireRequest, ValueOrigin, bundle::Bundle,
+    store::find_store_kind,
+};
 
 use super::{
     StepTools, describe_closed_sessions, done, join_notes,
@@ -12,6 +15,7 @@ use super::{
     lost_value, open_sessions, own_keys, placeholder,
     places::missed_sessions,
     proof,
+    readers::STORE_TIMEOUT,
     rotation::{
         admin_not_disabled, bundle, candidate, disables_admin, install_request, next_user, with_store_context,
     },
@@ -19,6 +23,8 @@ use super::{
 };
 use crate::{
     crash::crash_point,
+    deadline::at_most,
+    placement::StorePlacement,
     task::{InstallProgress, OpenedVersion, RotationContext, StepTask},
 };
 
@@ -375,20 +381,42 @@ async fn restore_stores(
     let previous = rotation.current.as_ref().map(|version| bundle(task, rotation, version)).transpose()?;
     let bundle = bundle(task, rotation, candidate)?;
     for placement in &rotation.placements {
-        let with_context = |fault| with_store_context(fault, placement.store.name.as_str(), &placement.path);
-        let store = tools.store(placement).await.map_err(with_context)?;
-        let Err(fault) = store.restore(&placement.path, &bundle, previous.as_ref()).await else { continue };
-        if fault.class == FailureClass::RejectedByTarget
-            && let Ok(Some(stored)) = store.read(&placement.path).await
-            && let Ok(declared) = bundle.with_keys(&placement.keys)
-            && placement.claims.check(&placement.path, &stored, &declared).is_err()
-        {
-            notes.push(format!("nothing was rolled back in {}", with_context(fault).message));
-        } else {
-            return Err(with_context(fault));
+        let restore = Box::pin(restore_store(tools, placement, &bundle, previous.as_ref()));
+        // The reverse overlap repairs such a store, and keeps the aborted version working until it has.
+        let is_repaired_later = rotation.is_reverting
+            && rotation.proof.stores.is_some()
+            && find_store_kind(&placement.store.kind).is_ok_and(|kind| kind.can_read_back());
+        if !is_repaired_later {
+            notes.extend(restore.await?);
+            continue;
         }
+        let restored = at_most(STORE_TIMEOUT, restore).await.unwrap_or_else(|| {
+            let fault = Fault::unreachable("the store does not respond");
+            Err(with_store_context(fault, placement.store.name.as_str(), &placement.path))
+        });
+        notes.extend(restored.unwrap_or_else(|fault| Some(format!("will retry {}", fault.message))));
     }
     Ok(notes)
+}
+
+/// Returns a note if the secret is left as it is, because it is no longer this credential's.
+async fn restore_store(
+    tools: &dyn StepTools,
+    placement: &StorePlacement,
+    bundle: &Bundle,
+    previous: Option<&Bundle>,
+) -> Result<Option<String>, Fault> {
+    let with_context = |fault| with_store_context(fault, placement.store.name.as_str(), &placement.path);
+    let store = tools.store(placement).await.map_err(with_context)?;
+    let Err(fault) = store.restore(&placement.path, bundle, previous).await else { return Ok(None) };
+    if fault.class == FailureClass::RejectedByTarget
+        && let Ok(Some(stored)) = store.read(&placement.path).await
+        && let Ok(declared) = bundle.with_keys(&placement.keys)
+        && placement.claims.check(&placement.path, &stored, &declared).is_err()
+    {
+        return Ok(Some(format!("nothing was rolled back in {}", with_context(fault).message)));
+    }
+    Err(with_context(fault))
 }
 
 /// Whether the candidate's sessions can be closed without closing those of the version being restored.

@@ -25,7 +25,7 @@ use tokio::{
 use workers::{
     DataKey, RealTools, StepTask,
     placement::{SecretOwnership, StorePlacement},
-    task::{GrantContext, OpenedVersion, RotationContext, StepSubject},
+    task::{GrantContext, OpenedVersion, Publication, RotationContext, StepSubject},
 };
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -144,6 +144,42 @@ async fn a_rollback_keeps_the_previous_version_and_removes_the_candidate() {
         assert_eq!(liveness(&probed), (Liveness::Refused, Liveness::Live));
     }
     assert_eq!(session.send("PING").await.as_deref(), Some("PONG"));
+}
+
+#[tokio::test]
+async fn a_failing_store_holds_up_a_rollback_only_if_no_later_step_repairs_it() {
+    let fixture = Fixture::new().await;
+    let first = fixture.rotate_to(None, 1).await;
+    let second = fixture.rotate_to(Some(&first), 2).await;
+    let params = [("url".into(), "not a URL".into())].into();
+    let placements = vec![StorePlacement {
+        store: Store { name: "vault".parse().unwrap(), kind: "vault-kv".into(), params, access: None },
+        access: None,
+        path: "prod/app".into(),
+        keys: BTreeMap::new(),
+        claims: SecretOwnership::default(),
+    }];
+    let mut rollback =
+        RotationContext { is_reverting: true, placements, ..rotation(Some(&second), Some(&first)) };
+    let outcome = fixture.perform(Step::Rollback, &rollback).await;
+    assert!(matches!(&outcome, StepOutcome::Failed { failure, .. } if failure.is_at_store), "{outcome:?}");
+
+    rollback.proof.stores = Some(Box::new(Publication {
+        credential: credential(),
+        target: fixture.target.clone(),
+        access: None,
+        version: second,
+        is_written: true,
+        users: vec!["app".into()],
+        former_logins: vec![first.login],
+        ring: None,
+        overlap_max: None,
+        next_rotation: None,
+        stores: rollback.placements.clone(),
+    }));
+    let outcome = fixture.perform(Step::Rollback, &rollback).await;
+    assert!(expect_done(&outcome).contains("will retry store `vault`"), "{outcome:?}");
+    assert_eq!(liveness(&fixture.perform(Step::Probe, &rollback).await), (Liveness::Live, Liveness::Live));
 }
 
 #[tokio::test]

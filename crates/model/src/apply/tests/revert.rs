@@ -87,8 +87,14 @@ fn a_version_that_no_consumer_has_taken_ends_once_the_target_shows_it_idle() {
     }
 }
 
-/// A credential with a store, whose rotation was aborted after the publication.
 fn reverted_in_a_store(level: Level, required: &[&str]) -> Rollout {
+    let mut rollout = aborted_in_a_store(level, required);
+    rollout.machine.run(rollout.id);
+    rollout
+}
+
+/// A credential with a store, whose rotation was aborted after the publication.
+fn aborted_in_a_store(level: Level, required: &[&str]) -> Rollout {
     let mut machine = Machine::alternating();
     machine.ok(RaiseLevel { to: level });
     machine.ok(PutStore { name: name("files"), kind: "file".into(), params: [].into(), access: None });
@@ -100,7 +106,6 @@ fn reverted_in_a_store(level: Level, required: &[&str]) -> Rollout {
     let id = machine.trigger();
     machine.run(id);
     machine.ok(AbortRotation { id, reason: "errors".into() });
-    machine.run(id);
     Rollout { machine, id }
 }
 
@@ -117,6 +122,18 @@ fn the_readers_of_a_store_get_a_full_overlap_to_switch_back() {
         (machine.stage(*id), machine.version_state(2)),
         (RotationStage::Aborted, VersionState::Destroyed)
     );
+}
+
+#[test]
+fn a_rollback_leaves_a_failing_store_to_the_reverse_overlap_from_level_6() {
+    for level in [Level::FIFTH, Level::SIXTH] {
+        let Rollout { machine, id } = &mut aborted_in_a_store(level, &["deployment"]);
+        for stage in [RotationStage::Rollback, RotationStage::Drain] {
+            assert_eq!(machine.stage(*id), stage);
+            assert_eq!(machine.state.must_confirm_stores(&machine.rotation(*id)), level == Level::SIXTH);
+            machine.run(*id);
+        }
+    }
 }
 
 #[test]

@@ -66,13 +66,19 @@ impl State {
         }
     }
 
-    /// Whether the rotation's step has to confirm that the stores hold the current version.
+    /// Whether the rotation's step has to confirm that the stores hold the current version. A rollback leaves that to the
+    /// reverse overlap, so that consumers need not wait for a store that fails.
     #[must_use]
     pub fn must_confirm_stores(&self, rotation: &Rotation) -> bool {
         let Some(credential) = self.credentials().get(&rotation.credential) else { return false };
+        let leads_to_watched_overlap = rotation.stage == RotationStage::Rollback
+            && rotation.reverting.is_some()
+            && rotation.published_revision.is_some()
+            && self.can_watch(rotation);
         !credential.stores.is_empty()
             && (credential.strategy.has_overlap() || self.keeps_old_value(credential))
-            && matches!(rotation.stage, RotationStage::Drain | RotationStage::Retire)
+            && (matches!(rotation.stage, RotationStage::Drain | RotationStage::Retire)
+                || leads_to_watched_overlap)
             && self.may_delay_retirement(rotation)
             && !self.is_observing()
             && self.reason_to_withhold(credential).is_none()
