@@ -167,6 +167,9 @@ pub(super) async fn find_old_use(
         }
         (true, _, Some(last_used)) => done(format!("the old version has been idle since {last_used}")),
         (true, true, None) => done("the target shows no further use of the old version"),
+        (true, false, None) if rotation.proof.stores.is_some() => done(
+            "the target does not report who uses the old version, so it is unknown whether all readers of the stores have switched",
+        ),
         (true, false, None) => done("the target does not report who uses the old version"),
     })
 }

@@ -16,9 +16,9 @@ use model::{
     name::{CredentialName, TargetName, TemplateName},
     process::attempt::Liveness,
     refusal::Code,
-    resource::credential::{Credential, ManagedSystem},
+    resource::credential::{Credential, ManagedSystem, Strategy},
 };
-use provider_sdk::{Fault, IssueSeverity, PlaceKind, PreflightIssue, TargetPlace};
+use provider_sdk::{Fault, IssueSeverity, PlaceKind, PreflightIssue, TargetPlace, target::find_target_kind};
 use tokio::time::Instant;
 use workers::{
     steps::{RepairMode, StoreCheckReport, TargetCheckReport, check_with_report, read_rights},
@@ -107,10 +107,38 @@ pub(crate) async fn check(call: &ApiCall, request: v1::CheckRequest) -> Result<v
     if let Some(stored) = credential {
         wire_issues.extend(describe_unwatched_users(&call.context, &state, stored));
         wire_issues.extend(task::certificates::root_notice(&state, keys, stored).as_ref().map(issue_to_wire));
+        wire_issues.extend(store_readers_notice(&state, stored).as_ref().map(issue_to_wire));
         wire_issues.extend(shared_admin_issues(&state, keys, stored).iter().map(issue_to_wire));
     }
     wire_issues.extend(store_report.issues.iter().map(issue_to_wire));
     Ok(v1::CheckResponse { obstacles: wire_issues, places: places.iter().map(place_to_wire).collect() })
+}
+
+/// Warns if only the acknowledgements of consumers decide when the readers of a store lose the old login. Revolve cannot
+/// tell whether those consumers stand for all readers.
+pub(super) fn store_readers_notice(state: &State, credential: &Credential) -> Option<PreflightIssue> {
+    let (name, target) = (&credential.name, state.targets().get(&credential.target)?);
+    if credential.stores.is_empty() || target.profile().has_key_ring || target.profile().is_certificate {
+        return None;
+    }
+    let kind = find_target_kind(&target.provider).ok()?;
+    let lists_old_sessions = match credential.strategy {
+        Strategy::SingleUser { .. } => return None,
+        Strategy::AlternatingUsers { .. } => kind.can_list_sessions(),
+        Strategy::Overlapping { .. } => false,
+    };
+    let shows_use = lists_old_sessions || kind.key_rules(target).last_use_delay.0 > 0;
+    let has_minimum = state.schedule_of(name).is_some_and(|schedule| schedule.settings.overlap_min.0 > 0);
+    if shows_use || has_minimum {
+        return None;
+    }
+    let mut required = state.consumers().values().filter(|consumer| consumer.required);
+    required.any(|consumer| consumer.subscription.covers_credential(name, &credential.target)).then(|| {
+        PreflightIssue::notice(format!(
+            "the old login of `{name}` ends once its required consumers have switched, and the target may not show who \
+             else uses it: if other applications read its stores, set the schedule's `overlapMin` to the time they need"
+        ))
+    })
 }
 
 /// Adds advice to each issue that says that the current login fails, unless the credential is still at its first version.

@@ -1,6 +1,6 @@
 //! Checks declared resources against their targets. Anything that would block a rotation is reported before one is due.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use api::note::NoteCode;
 use document::kind::Kind;
@@ -29,7 +29,11 @@ use workers::task::TargetCheck;
 use super::{ApplySimulation, PlannedChange, notes::ChangeNotes, pending_changes};
 use crate::{
     error::CallError,
-    service::{admin::status, call::ApiCall, expiry_warning::no_expiry_warning},
+    service::{
+        admin::{check::store_readers_notice, status},
+        call::ApiCall,
+        expiry_warning::no_expiry_warning,
+    },
     task::{self, access, shared_access::shared_admin_issues},
 };
 
@@ -64,6 +68,7 @@ pub(super) async fn check_targets(
         stream::iter(pending).buffered(MAX_CONCURRENT_CHECKS).collect::<Vec<_>>()
     );
     notes.iter_mut().zip(pending).for_each(|(notes, pending)| notes.extend(pending));
+    add_store_reader_notices([before, after], planned, &mut notes);
     for (((change, command), result), notes) in planned.iter().zip(results).zip(&mut notes) {
         match result {
             // Clients of release 0.4 recognize this note by its start.
@@ -114,6 +119,43 @@ pub(super) async fn check_targets(
         }
     }
     Ok(notes)
+}
+
+/// Warns once for each credential, at the first change that concerns it.
+fn add_store_reader_notices(
+    [before, after]: [&State; 2],
+    planned: &[(PlannedChange, Command)],
+    notes: &mut [ChangeNotes],
+) {
+    let mut warned = BTreeSet::new();
+    for ((_, command), notes) in planned.iter().zip(notes) {
+        for credential in credentials_with_stores_of(after, command) {
+            let is_new = |old| store_readers_notice(before, old).is_none();
+            if warned.insert(&credential.name)
+                && before.credentials().get(&credential.name).is_none_or(is_new)
+            {
+                notes.add_issues(&store_readers_notice(after, credential));
+            }
+        }
+    }
+}
+
+/// The credentials with stores whose overlap `command` can shorten.
+fn credentials_with_stores_of<'a>(state: &'a State, command: &Command) -> Vec<&'a Credential> {
+    let mut credentials = if let Command::PutCredential(put) = command {
+        Vec::from_iter(state.credentials().get(&put.name))
+    } else if let Command::PutSchedule(put) = command {
+        Vec::from_iter(state.credentials().get(&put.credential))
+    } else if let Command::PutConsumer(put) = command
+        && let Some(consumer) = state.consumers().get(&put.name)
+    {
+        let is_covered = |it: &&Credential| consumer.subscription.covers_credential(&it.name, &it.target);
+        state.credentials().values().filter(is_covered).collect()
+    } else {
+        Vec::new()
+    };
+    credentials.retain(|credential| !credential.stores.is_empty());
+    credentials
 }
 
 fn add_legacy_notes(state: &State, put: &PutCredential, notes: &mut ChangeNotes) {

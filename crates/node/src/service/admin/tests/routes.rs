@@ -4,6 +4,7 @@ mod estate;
 mod random;
 mod secrets;
 mod teams;
+mod warnings;
 
 use estate::{Estate, OWN_SECRET, VAULT_TOKEN, by_label, key_target, login, ring, strings, subscriber};
 
