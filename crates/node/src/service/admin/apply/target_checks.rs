@@ -23,6 +23,7 @@ use model::{
 use provider_sdk::{
     Fault, IssueSeverity, Login, Material, PreflightIssue, ValueOrigin, store, target::find_target_kind,
 };
+use text::truncate::join_truncated;
 use tokio::time::{Instant, timeout_at};
 use workers::task::TargetCheck;
 
@@ -30,7 +31,7 @@ use super::{ApplySimulation, PlannedChange, notes::ChangeNotes, pending_changes}
 use crate::{
     error::CallError,
     service::{
-        admin::{check::store_readers_notice, status},
+        admin::{check::store_readers_notice, secret::connection_params, status},
         call::ApiCall,
         expiry_warning::no_expiry_warning,
     },
@@ -40,6 +41,7 @@ use crate::{
 /// Time limit for all targets together, because the caller waits for it.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) const MAX_CONCURRENT_CHECKS: usize = 8;
+const MAX_NAMED_CONSUMERS: usize = 10;
 
 /// The notes of each command, in command order.
 pub(super) type NotesByCommand = Vec<ChangeNotes>;
@@ -116,6 +118,7 @@ pub(super) async fn check_targets(
             }));
             notes.extend(missing_admin_secret_warning(after, put));
             notes.extend(old_address_warning(before, after, put));
+            notes.extend(restart_warning(before, after, put));
         }
     }
     Ok(notes)
@@ -295,6 +298,26 @@ fn old_address_warning(state: &State, after: &State, put: &PutTarget) -> Option<
     (versions + grants > 0).then(|| {
         format!(
             "{versions} logins and {grants} temporary users were created at the old address: {consequence}"
+        )
+    })
+}
+
+/// The feed announces no change of an address, so applications keep the one that they have read with their login.
+fn restart_warning(before: &State, after: &State, put: &PutTarget) -> Option<String> {
+    if connection_params(before, &put.name) == connection_params(after, &put.name) {
+        return None;
+    }
+    let delivered = after.credentials().values().filter(|it| it.target == put.name && it.current.is_some());
+    let delivered = Vec::from_iter(delivered.filter(|it| before.credentials().get(&it.name).is_some()));
+    let consumers = after.consumers().values().filter(|consumer| {
+        !consumer.settings.gate && delivered.iter().any(|it| after.is_readable_by(it, consumer))
+    });
+    let names = Vec::from_iter(consumers.map(|consumer| format!("`{}`", consumer.name)));
+    (!names.is_empty()).then(|| {
+        format!(
+            "running instances of {} keep the old address until the next rotation: restart them, and delete an \
+             agent's files before you start it again",
+            join_truncated(&names, MAX_NAMED_CONSUMERS)
         )
     })
 }

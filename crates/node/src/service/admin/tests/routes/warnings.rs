@@ -21,3 +21,12 @@ async fn apply_warns_when_a_required_consumer_starts_to_end_the_overlap_of_a_sto
         assert_eq!(warnings(&estate, consumer.into()).await.contains(WARNING), is_warned);
     }
 }
+
+#[tokio::test]
+async fn apply_names_the_consumers_that_keep_the_old_address_of_a_target() {
+    let estate = Estate::start().await;
+    for (server, is_warned) in [("erp", false), ("mine", true)] {
+        let text = warnings(&estate, estate.web_target("erp", server, estate::ERP_TOKEN).into()).await;
+        assert_eq!(text.contains("`app` keep the old address"), is_warned, "{text}");
+    }
+}
