@@ -1,6 +1,6 @@
 //! Checks declared resources against their targets. Anything that would block a rotation is reported before one is due.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use api::note::NoteCode;
 use document::kind::Kind;
@@ -23,19 +23,25 @@ use model::{
 use provider_sdk::{
     Fault, IssueSeverity, Login, Material, PreflightIssue, ValueOrigin, store, target::find_target_kind,
 };
+use text::truncate::join_truncated;
 use tokio::time::{Instant, timeout_at};
 use workers::task::TargetCheck;
 
 use super::{ApplySimulation, PlannedChange, notes::ChangeNotes, pending_changes};
 use crate::{
     error::CallError,
-    service::{admin::status, call::ApiCall, expiry_warning::no_expiry_warning},
+    service::{
+        admin::{check::store_readers_notice, secret::connection_params, status},
+        call::ApiCall,
+        expiry_warning::no_expiry_warning,
+    },
     task::{self, access, shared_access::shared_admin_issues},
 };
 
 /// Time limit for all targets together, because the caller waits for it.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) const MAX_CONCURRENT_CHECKS: usize = 8;
+const MAX_NAMED_CONSUMERS: usize = 10;
 
 /// The notes of each command, in command order.
 pub(super) type NotesByCommand = Vec<ChangeNotes>;
@@ -64,6 +70,7 @@ pub(super) async fn check_targets(
         stream::iter(pending).buffered(MAX_CONCURRENT_CHECKS).collect::<Vec<_>>()
     );
     notes.iter_mut().zip(pending).for_each(|(notes, pending)| notes.extend(pending));
+    add_store_reader_notices([before, after], planned, &mut notes);
     for (((change, command), result), notes) in planned.iter().zip(results).zip(&mut notes) {
         match result {
             // Clients of release 0.4 recognize this note by its start.
@@ -111,9 +118,47 @@ pub(super) async fn check_targets(
             }));
             notes.extend(missing_admin_secret_warning(after, put));
             notes.extend(old_address_warning(before, after, put));
+            notes.extend(restart_warning(before, after, put));
         }
     }
     Ok(notes)
+}
+
+/// Warns once for each credential, at the first change that concerns it.
+fn add_store_reader_notices(
+    [before, after]: [&State; 2],
+    planned: &[(PlannedChange, Command)],
+    notes: &mut [ChangeNotes],
+) {
+    let mut warned = BTreeSet::new();
+    for ((_, command), notes) in planned.iter().zip(notes) {
+        for credential in credentials_with_stores_of(after, command) {
+            let is_new = |old| store_readers_notice(before, old).is_none();
+            if warned.insert(&credential.name)
+                && before.credentials().get(&credential.name).is_none_or(is_new)
+            {
+                notes.add_issues(&store_readers_notice(after, credential));
+            }
+        }
+    }
+}
+
+/// The credentials with stores whose overlap `command` can shorten.
+fn credentials_with_stores_of<'a>(state: &'a State, command: &Command) -> Vec<&'a Credential> {
+    let mut credentials = if let Command::PutCredential(put) = command {
+        Vec::from_iter(state.credentials().get(&put.name))
+    } else if let Command::PutSchedule(put) = command {
+        Vec::from_iter(state.credentials().get(&put.credential))
+    } else if let Command::PutConsumer(put) = command
+        && let Some(consumer) = state.consumers().get(&put.name)
+    {
+        let is_covered = |it: &&Credential| consumer.subscription.covers_credential(&it.name, &it.target);
+        state.credentials().values().filter(is_covered).collect()
+    } else {
+        Vec::new()
+    };
+    credentials.retain(|credential| !credential.stores.is_empty());
+    credentials
 }
 
 fn add_legacy_notes(state: &State, put: &PutCredential, notes: &mut ChangeNotes) {
@@ -253,6 +298,26 @@ fn old_address_warning(state: &State, after: &State, put: &PutTarget) -> Option<
     (versions + grants > 0).then(|| {
         format!(
             "{versions} logins and {grants} temporary users were created at the old address: {consequence}"
+        )
+    })
+}
+
+/// The feed announces no change of an address, so applications keep the one that they have read with their login.
+fn restart_warning(before: &State, after: &State, put: &PutTarget) -> Option<String> {
+    if connection_params(before, &put.name) == connection_params(after, &put.name) {
+        return None;
+    }
+    let delivered = after.credentials().values().filter(|it| it.target == put.name && it.current.is_some());
+    let delivered = Vec::from_iter(delivered.filter(|it| before.credentials().get(&it.name).is_some()));
+    let consumers = after.consumers().values().filter(|consumer| {
+        !consumer.settings.gate && delivered.iter().any(|it| after.is_readable_by(it, consumer))
+    });
+    let names = Vec::from_iter(consumers.map(|consumer| format!("`{}`", consumer.name)));
+    (!names.is_empty()).then(|| {
+        format!(
+            "running instances of {} keep the old address until the next rotation: restart them, and delete an \
+             agent's files before you start it again",
+            join_truncated(&names, MAX_NAMED_CONSUMERS)
         )
     })
 }
