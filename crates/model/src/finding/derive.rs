@@ -66,9 +66,7 @@ impl<'a> FindingSearch<'a> {
             ),
             Kind::RevokedKeyTrusted => Box::new(self.revoked_keys_trusted()),
             Kind::DestinationUnapproved => Box::new(self.destinations_unapproved()),
-            Kind::TeamsUnreviewed => {
-                Box::new(self.teams_unreviewed().chain(self.credentials_outside_team_paths()))
-            }
+            Kind::TeamsUnreviewed => Box::new(self.teams_unreviewed().chain(self.paths_outside_teams())),
             Kind::WorkerMissing => Box::new(self.workers_missing()),
             Kind::AccessRefused | Kind::ServerUnreachable => Box::new(self.systems_failing(kind).into_iter()),
             Kind::NodeAway => Box::new(self.nodes_unreachable()),

@@ -4,7 +4,7 @@ use super::{Finding, Kind, derive::FindingSearch, sanitize_line};
 
 impl<'a> FindingSearch<'a> {
     /// Credentials that are written outside their team's paths, for example because their identity has moved.
-    pub(super) fn credentials_outside_team_paths(self) -> impl Iterator<Item = Finding> + 'a {
+    pub(super) fn paths_outside_teams(self) -> impl Iterator<Item = Finding> + 'a {
         let state = self.state;
         let credentials = (!state.teams().is_empty()).then(|| state.credentials().values());
         credentials.into_iter().flatten().filter_map(move |credential| {
