@@ -2,7 +2,8 @@
 
 use std::process::Command;
 
-use harness::stage::{CREDENTIAL, Login, WITHIN, credential, revocation::revoke};
+use harness::stage::revocation::{revoke, wait_for_revocation_state};
+use harness::stage::{CREDENTIAL, Login, WITHIN, credential};
 use harness::{Openbao, eventually, surroundings};
 use model::resource::credential::Strategy;
 use revolve_client::v1;
@@ -92,6 +93,32 @@ async fn a_replacement_keeps_its_networks_although_its_uses_cannot_be_inherited(
     let lookup = json!({ "secret_id": deployment.secret().await.password });
     let found = write(&bao, &format!("{ROLE}/secret-id/lookup"), lookup).await;
     assert_eq!(found["data"]["cidr_list"], json!(["192.0.2.0/24"]));
+}
+
+#[tokio::test]
+async fn a_role_of_the_same_name_at_a_new_mount_blocks_a_rotation_and_proves_no_refusal() {
+    let (bao, target) = start_openbao().await;
+    let adopted = text(&write(&bao, &format!("{ROLE}/secret-id"), json!({})).await["data"]["secret_id"]);
+    let deployment = start_single_node().await;
+    deployment.apply(target.resources("orders", &adopted)).await;
+    write(&bao, "sys/remount", json!({ "from": "auth/approle", "to": "auth/moved" })).await;
+    eventually("the mount's path to become free", WITHIN, async || {
+        bao.run(&["write", "sys/auth/approle", "type=approle"], "").await.is_ok()
+    })
+    .await;
+    write(&bao, ROLE, json!({ "role_id": "orders", "token_policies": "orders" })).await;
+
+    let output = deployment.cluster.cli(["credential", "check", CREDENTIAL, "-o", "json"]);
+    assert!(format!("{output:?}").contains("now belongs to another account"), "{output:?}");
+
+    let id = revoke(&deployment, "key-compromise", 120_000).await;
+    let status = wait_for_revocation_state(&deployment, &id, "the replacement is published", |status| {
+        status.evidence.iter().any(|evidence| evidence.replacement == "published")
+    })
+    .await;
+    assert!(status.evidence.iter().all(|evidence| evidence.refused_ms == 0), "{status:?}");
+    let mut tests = status.evidence.iter().flat_map(|evidence| &evidence.tests);
+    assert!(tests.any(|test| test.result == "not proven" && !test.provisional), "{status:?}");
 }
 
 #[tokio::test]

@@ -1,10 +1,11 @@
 use provider_sdk::{
     Effect, Fault, InstallRequest, IssueRequest, IssuedKey, Login, Material, NodeSettings, Probe, Provider,
-    RetireRequest, target::TargetKind as _,
+    Requirements, RetireRequest, target::TargetKind as _,
 };
 use secrecy::SecretString;
 use types::{
     observation::FailureClass,
+    strategy::Strategy,
     target::{SecretPolicy, Target},
     time::{Span, Time},
 };
@@ -369,5 +370,38 @@ async fn a_key_that_has_got_a_retired_id_after_a_restore_is_not_deleted() {
         connect_to_text(&server, name, text, &[param]).retire(&request).await.unwrap();
         let has_deleted = server.requests.try_iter().any(|request| request.starts_with("DELETE "));
         assert_eq!(has_deleted, is_deleted, "{name}, {survivor}: {responses:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_rotation_stops_if_the_name_belongs_to_another_account() {
+    let found = |body: &'static str| (200_u16, "x-total-count: 0", body);
+    let (empty, account) = (found("[]"), found(r#"{"id": 2}"#));
+    let (strategy, current) = (Strategy::Overlapping { username: "app".into() }, login("app/7", "old-key"));
+    for (name, param, responses) in [
+        ("gitea-access-token", ("admin_user", "revolve"), vec![empty, account]),
+        ("gitlab-access-token", ("owner", "shop"), vec![empty, found(r#"{"id": 1}"#), account]),
+    ] {
+        let (_, text) = crate::CATALOG.iter().find(|(embedded, _)| *embedded == name).unwrap();
+        // Earlier releases recorded no id, and a revoked key has no current value.
+        for (recorded_id, has_current, is_stopped) in
+            [(Some(1), true, true), (Some(2), true, false), (None, true, false), (Some(1), false, false)]
+        {
+            let recorded = provider_sdk::rights::describe([
+                ("scopes", serde_json::json!(["api"])),
+                ("stable_account_id", serde_json::json!(recorded_id)),
+            ]);
+            let requirements = Requirements {
+                current: has_current.then_some(&current),
+                inherited: Some(&recorded),
+                ..Requirements::rotation(&strategy)
+            };
+            let server = ScriptedServer::start(&responses);
+            let checked = connect_to_text(&server, name, text, &[param]).preflight(requirements).await;
+            assert_eq!(checked.is_err(), is_stopped, "{name}, {recorded_id:?}: {checked:?}");
+            if let Err(fault) = checked {
+                assert_contains(fault, "`stable_account_id` is `2` instead of `1`");
+            }
+        }
     }
 }
