@@ -54,10 +54,11 @@ list:
 
 describe:
   requests:
-    - *list
-    - set: {found: "items | selectattr('id', 'eq', id | int) | first"}
-  where: found and (not password or found.token_last_eight == password[-8:])
-  rights: {scopes: found.scopes}
+    - {<<: *list, when: id}
+    - {when: id, set: {found: "items | selectattr('id', 'eq', id | int) | first"}}
+    - url: "{{ params.url }}/api/v1/users/{{ account }}"
+  where: not id or (found and (not password or found.token_last_eight == password[-8:]))
+  rights: {scopes: found.scopes, stable_account_id: body.id}
 
 identify:
   requests:

@@ -94,8 +94,10 @@ identify:
 
 describe:
   requests:
-    - url: &key "{{ params.url }}/repos/{{ params.owner }}/{{ params.repository }}/keys/{{ id }}"
-  rights: {read_only: body.read_only}
+    - {url: "{{ params.url }}/repos/{{ params.owner }}/{{ params.repository }}", name: repository}
+    - when: id
+      url: &key "{{ params.url }}/repos/{{ params.owner }}/{{ params.repository }}/keys/{{ id }}"
+  rights: {read_only: body.read_only, stable_account_id: repository.body.id}
 
 ownExpiry:
   requests:

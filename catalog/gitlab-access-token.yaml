@@ -66,11 +66,15 @@ list:
 
 describe:
   requests:
-    - url: &token "{{ params.url }}/api/v4/{{ params.owner_type }}s/{{ params.owner }}/access_tokens/{{ id }}"
+    - {url: "{{ params.url }}/api/v4/{{ params.owner_type }}s/{{ params.owner }}", name: owner}
+    - when: id
+      url: &token "{{ params.url }}/api/v4/{{ params.owner_type }}s/{{ params.owner }}/access_tokens/{{ id }}"
   rights:
+    stable_account_id: owner.body.id
     scopes: body.scopes
     role: >-
       {10: 'guest', 15: 'planner', 20: 'reporter', 30: 'developer', 40: 'maintainer', 50: 'owner'}[body.access_level] or body.access_level
+      if id
 
 ownKey:
   requests:

@@ -4,6 +4,7 @@ about: Secret IDs of an AppRole at HashiCorp Vault or OpenBao
 account: The name of the role. Its role ID does not change, and stays in the application's configuration.
 rights:
   - The policy `default`, and one with `read` on `auth/MOUNT/role/ROLE`, and `list` and `update` on `auth/MOUNT/role/ROLE/secret-id*`.
+  - Optionally `read` on `auth/MOUNT/role/ROLE/role-id`, to notice a role that was recreated with another role ID.
 notes:
   - >-
     Revolve tests a secret ID by looking it up, and never logs in with it. A login would create a token and spend a use, and five failed
@@ -136,9 +137,19 @@ identify:
 
 describe:
   requests:
-    - {url: *by_accessor, json: {secret_id_accessor: "{{ id }}"}, success: *done_or_gone}
+    # Secret IDs move with their mount, which keeps its accessor. Any access below the mount allows this request.
+    - url: "{{ params.url }}/v1/sys/internal/ui/mounts/auth/{{ params.mount | path }}"
+      success: status in [200, 404] or 'preflight capability check' in text
+      name: mount
+    - when: id
+      url: "{{ params.url }}/v1/auth/{{ params.mount | path }}/role/{{ account }}/role-id"
+      success: status == 200 or (status == 403 and 'permission denied' in text)
+      name: role
+    - {when: id, url: *by_accessor, json: {secret_id_accessor: "{{ id }}"}, success: *done_or_gone}
   where: status == 200
   rights:
+    stable_account_id: mount.body.data.accessor
+    role_id_hash: (role.body.data.role_id | sha256)[:12] if role.body.data.role_id
     cidr_list: body.data.cidr_list or []
     token_bound_cidrs: body.data.token_bound_cidrs or []
     metadata: (body.data.metadata or {}) | without(['rotated_by'])

@@ -102,6 +102,11 @@ class Mock(KeyPairService, NamedKeyService):
         assert claims["iat"] <= time.time() < claims["exp"] <= time.time() + 600
         return Response(201, {"token": self.token, "expires_at": format_time(time.time() + 3600)})
 
+    @route("GET", "/repos/acme/shop")
+    def get_repository(self, request: Request) -> Response:
+        self.authorize(request)
+        return Response(200, {"id": 42})
+
     @route("GET", KEYS)
     def list_keys(self, request: Request) -> Response:
         self.authorize(request)

@@ -39,6 +39,11 @@ class Mock(GitLabService, TargetService):
     def verify(self) -> None:
         assert self.own_key.is_active
 
+    @route("GET", OWNER)
+    def get_owner(self, request: Request, owner_type: str) -> Response:
+        self.authorize(request, owner_type)
+        return Response(200, {"id": 42})
+
     @route("GET", OWNER + "/access_tokens")
     def list_tokens(self, request: Request, owner_type: str) -> Response:
         """Ignore `state`, as older releases do."""

@@ -235,6 +235,7 @@ impl Provider for RecipeProvider {
     async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
         let mut issues = self.find_issues(requirements).await?;
         if fail_if_blocking(&issues).is_ok() {
+            issues.extend(self.check_same_account(requirements).await?);
             issues.extend(self.compare_accounts(requirements).await?);
         }
         Ok(issues)

@@ -15,7 +15,9 @@ use model::{
     process::attempt::{FailureClass, PlaceObservation, PlaceStatus, StepOutcome, VersionObservation},
     time::{Span, Time},
 };
-use provider_sdk::{Fault, KeyRules, Login, PlaceKind, Probe, Provider, TargetPlace, ValueOrigin};
+use provider_sdk::{
+    Fault, KeyRules, Login, PlaceKind, Probe, Provider, TargetPlace, ValueOrigin, rights::find_account_change,
+};
 
 use super::{
     StepTools, done, join_notes, open_sessions, own_keys, places::to_observation, proxy,
@@ -166,7 +168,8 @@ pub(super) async fn prove_refused(
     Ok(if places.is_empty() { done(note) } else { StepOutcome::observed(note, places) })
 }
 
-/// Marks the refusals of a version as not proven while the target may still have its key.
+/// Marks the refusals of a version as not proven while the target may still have its key, as after a lookup at another
+/// account.
 async fn doubt_kept_key(
     task: &StepTask,
     tools: &dyn StepTools,
@@ -181,8 +184,20 @@ async fn doubt_kept_key(
     {
         return Ok(());
     }
-    let reason = match own_keys::reason_to_doubt_refusal(judge.rotation, version, judge.rules, provider).await
-    {
+    let rotation = judge.rotation;
+    let account_change = if task.target.profile().is_tested_by_lookup {
+        let recorded = rotation.proof.recorded_rights.as_ref();
+        find_account_change(provider.inspector(), &rotation.strategy, recorded).await
+    } else {
+        Ok(None)
+    };
+    let may_repeat = !matches!(account_change, Ok(Some(_)));
+    let doubt = match account_change {
+        Ok(None) => own_keys::reason_to_doubt_refusal(rotation, version, judge.rules, provider).await,
+        Ok(Some(change)) => Ok(Some(format!("{change}, so delete the key at the former one"))),
+        Err(fault) => Err(fault),
+    };
+    let reason = match doubt {
         Ok(None) => return Ok(()),
         Ok(Some(reason)) => reason,
         Err(fault) if fault.class.is_transient() && task.failures < open_sessions::MAX_RETRIES => {
@@ -192,6 +207,10 @@ async fn doubt_kept_key(
     };
     for observation in observations.iter_mut().filter(|it| is_refusal(it.found)) {
         *observation = judge.unproven(version.number, observation.clone(), &reason);
+        // The replacement records the id of the other account, so a later lookup would pass for a proof.
+        if !may_repeat {
+            observation.test.repeat_after = None;
+        }
     }
     Ok(())
 }

@@ -2,7 +2,8 @@
 
 use provider_sdk::{
     Fault, Inspector as _, KeyIssuer as _, Login, Material, Password, PreflightIssue, Requirements,
-    provider::check_wrong_password_refused, rights::account_differences,
+    provider::check_wrong_password_refused,
+    rights::{account_differences, find_account_change},
 };
 use types::{observation::FailureClass, strategy::Strategy};
 
@@ -66,6 +67,22 @@ impl RecipeProvider {
     fn is_admin_user(&self, account: &str) -> bool {
         let admin_user = self.connection.settings.params.get("admin_user").and_then(Option::as_deref);
         self.keys.origin == Origin::Generated && admin_user == Some(account)
+    }
+
+    /// Reports that the next key would belong to another account than the one in use.
+    pub(super) async fn check_same_account(
+        &self,
+        requirements: Requirements<'_>,
+    ) -> Result<Option<PreflightIssue>, Fault> {
+        let (Some(strategy), Some(_)) = (requirements.strategy, requirements.current) else {
+            return Ok(None);
+        };
+        let change = find_account_change(self, strategy, requirements.inherited).await?;
+        Ok(change.map(|change| {
+            PreflightIssue::blocking(format!(
+                "{change}: undo the rename, update the target, or release the credential and declare it again"
+            ))
+        }))
     }
 
     /// Compares the rights of two alternating accounts.

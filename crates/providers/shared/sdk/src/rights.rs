@@ -5,6 +5,12 @@ use std::{collections::BTreeSet, fmt};
 use serde_json::Value;
 use text::truncate::join_truncated;
 pub use types::observation::KeyRights;
+use types::strategy::Strategy;
+
+use crate::{Fault, Inspector, Login, Material};
+
+/// The aspect that identifies a key's account, whose name can pass to another one.
+const ACCOUNT_ID: &str = "stable_account_id";
 
 /// The maximum number of list items that a message names, and the maximum length of each.
 const MAX_ITEMS: usize = 8;
@@ -86,6 +92,22 @@ pub fn account_differences(first: &str, old: &KeyRights, second: &str, new: &Key
     let advice = format!("give `{second}` the same rights as `{first}`: in a switch to it");
     let names: BTreeSet<&String> = old.0.keys().chain(new.0.keys()).collect();
     names.into_iter().filter_map(|name| Some(format!("{advice}, {}", difference(name, old, new)?))).collect()
+}
+
+/// Describes the change if the account's name no longer leads to the account of a key with the rights `recorded`.
+/// Returns `None` if either id is unknown.
+pub async fn find_account_change(
+    inspector: &dyn Inspector,
+    strategy: &Strategy,
+    recorded: Option<&KeyRights>,
+) -> Result<Option<String>, Fault> {
+    let has_id = |rights: &KeyRights| rights.0.contains_key(ACCOUNT_ID);
+    let (Strategy::Overlapping { username }, Some(old)) = (strategy, recorded.filter(|it| has_id(it))) else {
+        return Ok(None);
+    };
+    let live = inspector.describe_rights(&Login::new(username, Material::default())).await?;
+    let change = live.filter(has_id).and_then(|new| difference(ACCOUNT_ID, old, &new));
+    Ok(change.map(|change| format!("the name `{username}` now belongs to another account ({change})")))
 }
 
 fn items(value: &Value) -> Option<&[Value]> {
