@@ -43,7 +43,10 @@ list:
       paging: {items: body, more: "body and offset + body | length < headers['x-total-count'] | int"}
       errors:
         - {when: status == 404, class: rejected, message: "Gitea has no user `{{ account }}`"}
-        - {when: status == 307, class: rejected, message: "Gitea redirects the request: check the URL, and whether `{{ account }}` was renamed"}
+        - &renamed
+          when: status == 307
+          class: rejected
+          message: "Gitea redirects the request: check the URL; if `{{ account }}` was renamed, change the name back until the rotation ends"
   items: items
   where: item.name is startingwith(params.name_prefix or '')
   marked: item.name == (params.name_prefix or '') ~ idempotency_key
@@ -78,7 +81,7 @@ probe:
 retire:
   requests:
     # After a restore of Gitea, another token can have this id.
-    - {<<: *list, when: password, errors: []}
+    - {<<: *list, when: password, errors: [*renamed]}
     - when: >-
         not password
         or not (items | selectattr('id', 'eq', id | int) | rejectattr('token_last_eight', 'eq', password[-8:]) | list)
