@@ -91,6 +91,16 @@ async fn a_github_secret_that_changes_in_the_overlap_is_written_again() {
 }
 
 #[tokio::test]
+async fn the_user_name_is_put_back_if_its_password_cannot_be_written() {
+    for recipe in ["github-actions-secret", "github-dependabot-secret"] {
+        let mock = MockStore::start(recipe, "app").await;
+        let failure = Box::pin(partial_login::publish_second_user(&mock, "FAILING")).await.unwrap_err();
+        assert_eq!(mock.read_entry("USER").await.unwrap(), "app", "{failure}");
+        assert!(failure.contains("may not match"), "{failure}");
+    }
+}
+
+#[tokio::test]
 async fn github_dependabot_secret() {
     let mock = MockStore::start("github-dependabot-secret", "app").await;
     run_value_suite(&mock, Rollback::WriteOnly).await;

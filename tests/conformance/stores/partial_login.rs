@@ -65,6 +65,17 @@ pub async fn an_access_key_needs_keys_for_its_id_and_secret(fixture: &dyn StoreF
     }
 }
 
+/// Publishes a login of `other` after one of `app`, with the user name in the secret `USER`.
+pub async fn publish_second_user(fixture: &dyn StoreFixture, path: &str) -> Result<bool, String> {
+    let (target, tools) = (demo_target("db.internal", 5432), AcceptingTarget::beside(fixture));
+    let mut rotation = context(fixture.store(), path, &target);
+    rotation.strategy = Strategy::AlternatingUsers { usernames: ["other".into(), "app".into()] };
+    rotation.placements[0].keys.insert("USER".to_owned(), "username".to_owned());
+    let login = Login::new("other", secrecy::SecretString::from("password-number-2"));
+    rotation.candidate = Some(OpenedVersion { number: 2, login });
+    perform(Step::Publish, &mut rotation, &target, &tools).await
+}
+
 /// Real stores, and a target that accepts every password without being contacted.
 #[derive(Clone)]
 struct AcceptingTarget(RealTools);

@@ -91,6 +91,8 @@ class Mock(StoreService):
     @route("PUT", "/{+base}/secrets/{name}")
     def put_secret(self, request: Request, _: str, name: str) -> Response:
         self.authorize(request)
+        if name == "FAILING":
+            raise ServiceError(502, {"message": "Server Error"})
         body = request.json
         sealed = base64.b64decode(body.pop("encrypted_value"), validate=True)
         sharing = {"visibility": "selected", "selected_repository_ids": list(self.repository_ids)}

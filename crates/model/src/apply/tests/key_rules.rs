@@ -159,7 +159,10 @@ fn projects_of_one_service_may_have_accounts_of_the_same_name() {
 
 #[test]
 fn a_failed_publication_is_critical_if_it_locks_readers_out() {
-    for (strategy, is_locked_out) in [(single(), true), (alternating(), false)] {
+    let partial = "the stored user name and password may not match: HTTP 502";
+    for (strategy, message, is_locked_out) in
+        [(single(), "denied", true), (alternating(), "denied", false), (alternating(), partial, true)]
+    {
         let mut machine = Machine::with_credential(strategy.clone());
         machine.ok(RaiseLevel { to: Level::SIXTH });
         machine.ok(PutStore { name: name("kv"), kind: "vault".into(), params: [].into(), access: None });
@@ -169,7 +172,7 @@ fn a_failed_publication_is_critical_if_it_locks_readers_out() {
         machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify]);
         let failure = StepFailure {
             class: FailureClass::WrongCredential,
-            message: "denied".into(),
+            message: message.into(),
             is_at_store: true,
             kept: None,
         };
