@@ -10,7 +10,7 @@ use super::{
 use crate::{
     access::token::Role,
     caps,
-    process::rotation::RotationStage,
+    process::{attempt::PARTIAL_LOGIN, rotation::RotationStage},
     resource::notification::{Notification, ResourceSelector},
     time::Time,
 };
@@ -276,22 +276,29 @@ impl<'a> FindingSearch<'a> {
         })
     }
 
-    /// Without an overlap, the old value has ended by the time that a store fails to take the new one.
+    /// Without an overlap, the old value has ended by the time that a store fails to take the new one. With an overlap,
+    /// readers are locked out only if the store has taken a part of the login.
     pub(super) fn readers_locked_out(self) -> impl Iterator<Item = Finding> + 'a {
         self.open_rotations().filter_map(move |rotation| {
             let (id, name) = (rotation.id, &rotation.credential);
             let failure = rotation.progress.retry.last_failure.as_ref()?;
-            let is_locked_out = rotation.stage == RotationStage::Publish
-                && failure.is_at_store
-                && rotation.from.is_some()
-                && !self.state.keeps_old_value(self.state.credentials().get(name)?);
-            if !is_locked_out {
+            if rotation.stage != RotationStage::Publish || !failure.is_at_store || rotation.from.is_none() {
                 return None;
             }
+            let error = failure.message.describe();
+            let problem = if !self.state.keeps_old_value(self.state.credentials().get(name)?) {
+                format!(
+                    "The old value of `{name}` no longer works, and a store has not taken the new one, so its \
+                     readers are locked out."
+                )
+            } else if error.contains(PARTIAL_LOGIN) {
+                format!("A store may hold only a part of the new login of `{name}`, so its readers may be locked out.")
+            } else {
+                return None;
+            };
             let text = format!(
-                "The old value of `{name}` no longer works, and a store has not taken the new one, so its \
-                 readers are locked out. Fix the store, or abort the rotation.{}",
-                quote("The last error was", &sanitize_line(&failure.message.describe()))
+                "{problem} Fix the store, or abort the rotation.{}",
+                quote("The last error was", &sanitize_line(&error))
             );
             let (object, next_step) = (format!("rotation/{id}/store"), format!("revolve rotation get {id}"));
             let since = first_attempt_in(rotation, &[rotation.stage]);

@@ -3,16 +3,17 @@
 use std::time::Duration;
 
 use model::{
-    process::attempt::{FailureClass, Step, StepOutcome},
+    process::attempt::{FailureClass, PARTIAL_LOGIN, Step, StepOutcome},
     resource::credential::SecretPlacement,
 };
 use provider_sdk::{
     Fault, Provider,
-    store::{Store, find_store_kind},
+    store::{Store, find_store_kind, key_paths},
 };
 
 use super::{
     StepTools, done, places, proxy,
+    readers::STORE_TIMEOUT,
     rotation::{bundle, candidate, with_store_context, without_effect},
     stores::{StoredLogins, describe_write_only_stores},
 };
@@ -79,7 +80,7 @@ pub(super) async fn publish(
         };
         if let Err(fault) = call_store(task, rotation, placement, published).await {
             if !is_urgent(rotation) {
-                return Err(fault);
+                return Err(Box::pin(undo_partial_write(task, rotation, placement, tools, fault)).await);
             }
             // The readers of the other stores need the value now, and must not wait for this one.
             first_fault.get_or_insert(fault);
@@ -99,6 +100,31 @@ pub(super) async fn publish(
         return Ok(done(format!("{store_note}; {proxy_note}")));
     }
     Ok(done(store_note))
+}
+
+/// A store of single values may have taken the new user name without its password. Puts the old login back, which still
+/// works, and adds to `fault` if that fails too.
+async fn undo_partial_write(
+    task: &StepTask,
+    rotation: &RotationContext,
+    placement: &StorePlacement,
+    tools: &dyn StepTools,
+    fault: Fault,
+) -> Fault {
+    let (Some(old), Some(new)) = (&rotation.current, &rotation.candidate) else { return fault };
+    let StorePlacement { store, path, keys, .. } = placement;
+    let is_name_separate = !key_paths(store, path, keys).is_empty()
+        && keys.values().any(|source| source.trim_matches(['{', ' ', '}']) == "username");
+    if !is_name_separate || !rotation.strategy.has_overlap() || old.login.principal == new.login.principal {
+        return fault;
+    }
+    let restore = async {
+        let (old, new) = (bundle(task, rotation, old)?, bundle(task, rotation, new)?);
+        let store = tools.store(placement).await?;
+        store.restore(path, &new, Some(&old)).await
+    };
+    let restored = deadline::at_most(STORE_TIMEOUT, restore).await;
+    if matches!(restored, Some(Ok(()))) { fault } else { fault.with_context(PARTIAL_LOGIN) }
 }
 
 fn describe_written_stores(rotation: &RotationContext) -> String {

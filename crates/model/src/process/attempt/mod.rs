@@ -198,6 +198,9 @@ pub struct StepFailure {
     pub kept: Option<KeepReason>,
 }
 
+/// Begins the message of a failed publication that may have written only a part of a login.
+pub const PARTIAL_LOGIN: &str = "the stored user name and password may not match";
+
 /// Why a rotation does not end its old value yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeepReason {
