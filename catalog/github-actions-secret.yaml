@@ -12,7 +12,7 @@ rights:
 notes:
   - >-
     GitHub never returns a secret's value. Revolve knows only that GitHub accepted the write. It cannot prove what workflows receive,
-    or restore the value that the secret had before the first rotation. It detects a change by someone else only during an overlap,
+    or restore the value that the secret had before the first rotation. It detects a change by someone else only during an overlap or just after a revocation,
     from the time of the secret's last update.
   - Dependabot and Codespaces have secrets of their own. Add a `github-dependabot-secret` store for the former; Revolve cannot write the latter.
   - An organization's secret must exist already. Revolve keeps its visibility and its list of repositories.

@@ -10,7 +10,7 @@ rights:
 notes:
   - >-
     GitHub never returns a secret's value. Revolve knows only that GitHub accepted the write. It cannot prove what Dependabot receives,
-    or restore the value that the secret had before the first rotation. It detects a change by someone else only during an overlap,
+    or restore the value that the secret had before the first rotation. It detects a change by someone else only during an overlap or just after a revocation,
     from the time of the secret's last update.
   - Workflow runs that Dependabot does not trigger read Actions secrets. Add a `github-actions-secret` store for those.
   - An organization's secret must exist already. Revolve keeps its visibility and its list of repositories.

@@ -477,6 +477,7 @@ pub fn build_publication(
         access: access::target_access(state, secrets, &target)?,
         target,
         is_written: stored.is_some_and(|stored| stored.verified.is_some()),
+        unchecked_write: state.unchecked_store_write(credential),
         version,
         users: credential.strategy.usernames().into_iter().map(str::to_owned).collect(),
         former_logins: former.into_iter().flatten().map(|version| version.login).collect(),

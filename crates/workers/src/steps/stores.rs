@@ -4,7 +4,10 @@
 mod drift;
 mod single_value;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use futures::future::BoxFuture;
 use model::{
@@ -375,7 +378,11 @@ async fn repair_values(
     }
     let (bundle, path) = (published.bundle(placement)?, placement.path.as_str());
     let Some(password) = store.find_changed_value(path, &bundle).await? else {
-        return Ok(StoreStatus::InSync);
+        let Some(written) = published.unchecked_write else { return Ok(StoreStatus::InSync) };
+        // The cluster's time stands still between commands, so it would make the write seem too recent.
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let written_ago = Time(now.as_secs().saturating_mul(1_000)).since(written);
+        return confirm_unchanged(published, placement, tools, store, written_ago, repair_mode).await;
     };
     let drift = StoreDrift::of_value(published, password);
     write_if_safe(published, tools, drift, repair_mode, store.promote(path, &bundle)).await

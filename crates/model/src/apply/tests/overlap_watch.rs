@@ -291,6 +291,8 @@ fn a_revocation_waits_for_no_reader_and_an_abort_protects_those_of_the_new_versi
         assert_eq!(machine.run(id), [Step::Retire, Step::Sever, Step::ProveRefused]);
         let is_store_check_due = machine.state.versions_due_for_login_check(None, machine.now).count() == 1;
         assert_eq!(is_store_check_due, !is_abort);
+        let write = machine.state.unchecked_store_write(&machine.credential());
+        assert_eq!(write.is_some_and(|time| time.plus(OVERLAP) < machine.now), !is_abort);
     }
 }
 

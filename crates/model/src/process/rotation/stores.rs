@@ -14,7 +14,10 @@ use crate::{
     name::{CredentialName, RotationId},
     note::{Note, NoteCode, note},
     process::attempt::{FailureClass, Job, KeepReason, Step, StepFailure, StepOutcome},
-    resource::{credential::SecretPlacement, schedule::OverlapEndAction},
+    resource::{
+        credential::{Credential, SecretPlacement},
+        schedule::OverlapEndAction,
+    },
     time::Time,
 };
 
@@ -179,6 +182,20 @@ impl State {
             return None;
         }
         last.retiring.iter().filter_map(|number| self.versions().get(&(name.clone(), *number))?.revoked).max()
+    }
+
+    /// The last write to the stores, from the time that a value ends without a check of them until they pass one.
+    #[must_use]
+    pub fn unchecked_store_write(&self, credential: &Credential) -> Option<Time> {
+        let name = &credential.name;
+        let ended = self.ended_without_store_check(name)?;
+        let last_check = self.login_checks().get(&(name.clone(), credential.current?));
+        let has_passed = last_check.is_some_and(|check| check.at >= ended && check.stores.is_empty());
+        if has_passed || credential.rotation.is_some() {
+            return None;
+        }
+        let last = self.rotations().get(&self.index.ended_rotations_of(name).next()?)?;
+        Some(self.last_store_write(last))
     }
 
     /// Must be called when the replacement of an exposed value depends on a rotation that is already running.

@@ -28,7 +28,7 @@ use crate::{
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// An in-memory store with one secret. Targets are real.
+/// An in-memory store with one secret, which is write-only while it has the key `age`. Targets are real.
 #[derive(Clone, Default)]
 struct MemoryStore(Arc<Mutex<(u32, Value)>>);
 
@@ -49,8 +49,14 @@ impl Store for MemoryStore {
         unreachable!("a check never stages a secret")
     }
 
-    async fn promote(&self, _: &str, _: &Bundle) -> Result<(), Fault> {
-        unreachable!("a check never promotes a secret")
+    async fn promote(&self, _: &str, bundle: &Bundle) -> Result<(), Fault> {
+        assert!(self.get("age").is_u64(), "a check promotes only a write-only secret");
+        self.put(json!({ "password": bundle.login.password() }));
+        Ok(())
+    }
+
+    async fn time_since_change(&self, _: &str, _: &Bundle) -> Result<Option<Span>, Fault> {
+        Ok(self.get("age").as_u64().map(Span))
     }
 
     async fn restore(&self, _: &str, _: &Bundle, _: Option<&Bundle>) -> Result<(), Fault> {
@@ -66,6 +72,9 @@ impl Store for MemoryStore {
     }
 
     async fn read(&self, _: &str) -> Result<Option<StoredSecret>, Fault> {
+        if self.get("age").is_u64() {
+            return Ok(None);
+        }
         let (revision, value) = self.0.lock().unwrap().clone();
         let data = (!value.is_null()).then(|| value.to_string().into());
         Ok(Some(StoredSecret { data, revision: revision.to_string() }))
@@ -151,6 +160,7 @@ async fn published() -> (provider_demo::DemoService, Publication) {
         access: Some(admin.material),
         version: OpenedVersion { number: 2, login: login("app", "second-one") },
         is_written: true,
+        unchecked_write: None,
         users: vec!["app".into()],
         former_logins: Vec::new(),
         stores: vec![placement],
@@ -184,6 +194,21 @@ async fn a_refused_login_is_replaced_and_other_keys_are_kept() {
         assert!(report.issues.is_empty() && report.repaired.len() == 1, "{report:?}");
         assert_eq!((memory.get("password"), memory.get("sslmode")), ("second-one".into(), "on".into()));
         assert_eq!(run_check(&published, &memory, RepairMode::WhereSafe).await, StoreCheckReport::default());
+    }
+}
+
+#[tokio::test]
+async fn a_changed_write_only_store_is_repaired_after_a_revocation() {
+    let (_service, mut published) = published().await;
+    let memory = MemoryStore::default();
+    for (write, age, is_repaired) in
+        [(None, 0, false), (Some(Time(0)), u64::MAX, false), (Some(Time(0)), 0, true)]
+    {
+        published.unchecked_write = write;
+        memory.put(json!({ "age": age }));
+        let report = run_check(&published, &memory, RepairMode::WhereSafe).await;
+        assert_eq!(report.repaired.concat().contains("store `vault`"), is_repaired, "{report:?}");
+        assert_eq!(memory.get("password") == "second-one", is_repaired);
     }
 }
 
