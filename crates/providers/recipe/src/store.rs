@@ -68,6 +68,12 @@ impl StoreKind for RecipeKind {
     fn secret_location(&self, store: &DeclaredStore, path: &str) -> Option<String> {
         let mut params = self.settings(&store.params).ok()?.params;
         params.remove("format");
+        // GitHub and GitLab ignore the case of these names.
+        for name in ["owner", "repository", "environment"] {
+            if let Some(Some(value)) = params.get_mut(name) {
+                value.make_ascii_lowercase();
+            }
+        }
         let values = params.values().map(|value| value.as_deref().unwrap_or_default().trim_end_matches('/'));
         Some(format!("{} {:?} {path}", self.description.name, Vec::from_iter(values)))
     }

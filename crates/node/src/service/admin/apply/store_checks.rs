@@ -270,11 +270,10 @@ fn check_no_shared_secrets(
     let mut owners: BTreeMap<String, WrittenSecret<'_>> = BTreeMap::new();
     for (location, secret) in after.credentials().values().flat_map(|it| list_written_secrets(after, it)) {
         let Some(other) = owners.insert(location.clone(), secret) else { continue };
-        // Releases up to 0.5 accepted a shared key. It must not block other changes, such as a new token for the store.
+        // Releases up to 0.5 accepted some shared secrets. They must not block other changes, such as a new token.
         let is_tolerated = || {
-            (secret.is_key || other.is_key)
-                && (secret.has_same_content(&other)
-                    || (secret.is_declared_in(before, &location) && other.is_declared_in(before, &location)))
+            ((secret.is_key || other.is_key) && secret.has_same_content(&other))
+                || (secret.is_declared_in(before, &location) && other.is_declared_in(before, &location))
         };
         if (is_changed(&secret) || is_changed(&other)) && !is_tolerated() {
             let (secret, other) = if is_changed(&secret) { (secret, other) } else { (other, secret) };

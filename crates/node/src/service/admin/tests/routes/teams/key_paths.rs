@@ -93,3 +93,14 @@ async fn a_store_changes_to_single_values_only_if_the_keys_are_within_the_teams_
     let own = in_ci("shop-a", "SHOP_PW", &[("SHOP_USER", "username")]);
     estate.apply("admin", vec![ci_store(&estate).into(), own.into()]).await.unwrap();
 }
+
+#[tokio::test]
+async fn two_spellings_of_a_repository_are_the_same_backend() {
+    let estate = two_teams_with_ci_store().await;
+    let mut store = v1::Store { name: "ci-again".into(), ..ci_store(&estate) };
+    store.params.extend(strings(&[("owner", "Acme"), ("repository", "Apps")]));
+    estate.apply("admin", vec![store.into(), in_ci("shop-a", "A_PW", &[]).into()]).await.unwrap();
+    let mut second = in_ci("shop-b", "A_PW", &[]);
+    second.stores[0].store = "ci-again".into();
+    assert_refused(estate.apply("admin", vec![second.into()]).await, "point to the same backend");
+}
