@@ -64,8 +64,7 @@ impl RecipeKind {
         });
         let format = (recipe.formats.len() > 1).then(|| {
             let default = if recipe.formats[0] == Format::Bundle { "bundle" } else { "value" };
-            let help =
-                "the whole login as JSON, or the password alone, which is not checked for changes by others";
+            let help = "the whole login as JSON, or the password alone";
             Param::default("format", ParamType::OneOf(&["bundle", "value"]), default, help)
         });
         let access = recipe.access.0.iter().map(|(name, spec)| {
