@@ -10,7 +10,7 @@ use super::{
 use crate::{
     access::token::Role,
     caps,
-    process::{attempt::PARTIAL_LOGIN, rotation::RotationStage},
+    process::rotation::RotationStage,
     resource::notification::{Notification, ResourceSelector},
     time::Time,
 };
@@ -285,20 +285,19 @@ impl<'a> FindingSearch<'a> {
             if rotation.stage != RotationStage::Publish || !failure.is_at_store || rotation.from.is_none() {
                 return None;
             }
-            let error = failure.message.describe();
             let problem = if !self.state.keeps_old_value(self.state.credentials().get(name)?) {
                 format!(
                     "The old value of `{name}` no longer works, and a store has not taken the new one, so its \
                      readers are locked out."
                 )
-            } else if error.contains(PARTIAL_LOGIN) {
+            } else if failure.has_partial_login {
                 format!("A store may hold only a part of the new login of `{name}`, so its readers may be locked out.")
             } else {
                 return None;
             };
             let text = format!(
                 "{problem} Fix the store, or abort the rotation.{}",
-                quote("The last error was", &sanitize_line(&error))
+                quote("The last error was", &sanitize_line(&failure.message.describe()))
             );
             let (object, next_step) = (format!("rotation/{id}/store"), format!("revolve rotation get {id}"));
             let since = first_attempt_in(rotation, &[rotation.stage]);

@@ -60,8 +60,8 @@ use model::{
 };
 pub use places::list_places;
 use provider_sdk::{
-    Capabilities, ClosedSessions, Effect, Fault, KeyRules, Login, Material, NodeSettings, Password, Provider,
-    ValueOrigin, store::Store, target,
+    Capabilities, ClosedSessions, Effect, Fault, FaultCause, KeyRules, Login, Material, NodeSettings,
+    Password, Provider, ValueOrigin, store::Store, target,
 };
 use rand::{
     RngExt as _,
@@ -249,6 +249,7 @@ fn failure_outcome(task: &StepTask, tools: &dyn StepTools, fault: Fault) -> Step
                 message: fault.message.into(),
                 is_at_store: fault.is_at_store,
                 kept: None,
+                has_partial_login: fault.cause == Some(FaultCause::PartialLogin),
             },
         },
     }

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use model::{
-    process::attempt::{FailureClass, PARTIAL_LOGIN, Step, StepOutcome},
+    process::attempt::{FailureClass, Step, StepOutcome},
     resource::credential::SecretPlacement,
 };
 use provider_sdk::{
-    Fault, Provider,
+    Fault, FaultCause, Provider,
     store::{Store, find_store_kind, key_paths},
 };
 
@@ -124,7 +124,11 @@ async fn undo_partial_write(
         store.restore(path, &new, Some(&old)).await
     };
     let restored = deadline::at_most(STORE_TIMEOUT, restore).await;
-    if matches!(restored, Some(Ok(()))) { fault } else { fault.with_context(PARTIAL_LOGIN) }
+    if matches!(restored, Some(Ok(()))) {
+        return fault;
+    }
+    Fault { cause: Some(FaultCause::PartialLogin), ..fault }
+        .with_context("the stored user name and password may not match")
 }
 
 fn describe_written_stores(rotation: &RotationContext) -> String {

@@ -159,9 +159,8 @@ fn projects_of_one_service_may_have_accounts_of_the_same_name() {
 
 #[test]
 fn a_failed_publication_is_critical_if_it_locks_readers_out() {
-    let partial = "the stored user name and password may not match: HTTP 502";
-    for (strategy, message, is_locked_out) in
-        [(single(), "denied", true), (alternating(), "denied", false), (alternating(), partial, true)]
+    for (strategy, has_partial_login, is_locked_out) in
+        [(single(), false, true), (alternating(), false, false), (alternating(), true, true)]
     {
         let mut machine = Machine::with_credential(strategy.clone());
         machine.ok(RaiseLevel { to: Level::SIXTH });
@@ -172,7 +171,8 @@ fn a_failed_publication_is_critical_if_it_locks_readers_out() {
         machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify]);
         let failure = StepFailure {
             class: FailureClass::WrongCredential,
-            message: message.into(),
+            message: "denied".into(),
+            has_partial_login,
             is_at_store: true,
             kept: None,
         };

@@ -338,6 +338,7 @@ fn a_revocation_waits_for_a_failed_request_only_at_the_target() {
             class: FailureClass::Unreachable,
             message: "it is down".into(),
             is_at_store,
+            has_partial_login: false,
             kept: None,
         },
         retry_after: Span(0),
@@ -399,6 +400,7 @@ fn the_failure_of_a_store_is_not_attributed_to_the_target() {
             class: FailureClass::Retryable,
             message: "it is down".into(),
             is_at_store,
+            has_partial_login: false,
             kept: None,
         };
         machine.attempt(

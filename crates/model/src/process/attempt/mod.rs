@@ -196,10 +196,10 @@ pub struct StepFailure {
     /// Set if a check has stopped the step before it changed the target, in order to keep the old value working.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub kept: Option<KeepReason>,
+    /// Whether a store may be left with the user name of one login and the password of another.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub has_partial_login: bool,
 }
-
-/// Begins the message of a failed publication that may have written only a part of a login.
-pub const PARTIAL_LOGIN: &str = "the stored user name and password may not match";
 
 /// Why a rotation does not end its old value yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -216,7 +216,7 @@ impl StepFailure {
     /// A failure that is not known to be a store's.
     #[must_use]
     pub const fn new(class: FailureClass, message: String) -> Self {
-        Self { class, message: Note::Text(message), is_at_store: false, kept: None }
+        Self { class, message: Note::Text(message), is_at_store: false, kept: None, has_partial_login: false }
     }
 }
 

@@ -30,7 +30,7 @@ impl StepOutcome {
                 Self::InUse { by, retry_after, new_use: None }
             }
             Self::Failed { failure, retry_after } if level < Level::SIXTH => Self::Failed {
-                failure: StepFailure { is_at_store: false, kept: None, ..failure },
+                failure: StepFailure { is_at_store: false, kept: None, has_partial_login: false, ..failure },
                 retry_after,
             },
             Self::Prepared { .. }

@@ -453,6 +453,7 @@ impl State {
             class: FailureClass::Retryable,
             message: message.clone(),
             is_at_store: false,
+            has_partial_login: false,
             kept: None,
         };
         RetryState { last_failure: Some(truncate_failure(&failure)), ..retry }

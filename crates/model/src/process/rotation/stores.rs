@@ -267,8 +267,7 @@ impl State {
         }
         if rotation.readers.store_repairs.is_multiple_of(MAX_REPAIRS) {
             let message = note!(OtherWriterPersists, repairs).stored_at(self.level());
-            let failure =
-                StepFailure { class: FailureClass::Permanent, message, is_at_store: false, kept: None };
+            let failure = StepFailure { message, ..StepFailure::new(FailureClass::Permanent, String::new()) };
             rotation.progress.retry.last_failure = Some(failure);
             next = RotationStage::Quarantined;
         }

@@ -37,6 +37,8 @@ pub enum FaultCause {
     ReadOnly,
     /// The declared servers were read, but the target has others that Revolve cannot read.
     UndeclaredServer,
+    /// A store may be left with the user name of one login and the password of another.
+    PartialLogin,
     /// A cause that a later release has added.
     #[serde(other)]
     Other,
