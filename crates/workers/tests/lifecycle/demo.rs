@@ -151,9 +151,9 @@ async fn a_failing_store_holds_up_a_rollback_only_if_no_later_step_repairs_it() 
     let fixture = Fixture::new().await;
     let first = fixture.rotate_to(None, 1).await;
     let second = fixture.rotate_to(Some(&first), 2).await;
-    let params = [("url".into(), "not a URL".into())].into();
+    let params = [("programs".into(), "missing".into())].into();
     let placements = vec![StorePlacement {
-        store: Store { name: "vault".parse().unwrap(), kind: "vault-kv".into(), params, access: None },
+        store: Store { name: "own".parse().unwrap(), kind: "exec".into(), params, access: None },
         access: None,
         path: "prod/app".into(),
         keys: BTreeMap::new(),
@@ -179,7 +179,7 @@ async fn a_failing_store_holds_up_a_rollback_only_if_no_later_step_repairs_it() 
         stores: rollback.placements.clone(),
     }));
     let outcome = fixture.perform(Step::Rollback, &rollback).await;
-    assert!(expect_done(&outcome).contains("will retry store `vault`"), "{outcome:?}");
+    assert!(expect_done(&outcome).contains("will retry store `own`"), "{outcome:?}");
     assert_eq!(liveness(&fixture.perform(Step::Probe, &rollback).await), (Liveness::Live, Liveness::Live));
 }
 
