@@ -4,6 +4,7 @@
 //! - A lost instance is not part of the fleet. It halts no restart, and does not make its consumer late for an event.
 //! - An overlap or a key ring's phase whose old version it may hold lasts for `overlapMax`. It cannot hold a version that
 //!   was created after it was last seen, so it delays each credential only once.
+//! - A lost verifier is reported as trusting each revoked key that it may hold, without a time limit.
 //! - It is forgotten when it returns and acknowledges, when it reports a shutdown, when a new instance of its program takes
 //!   its place, or when a person says so. Each new instance takes at most one place.
 //! - `overlapMin` gives instances time to report a late failure. With it, an instance that disconnects after it has
@@ -24,7 +25,10 @@ use crate::{
     hooks::{self, CoreEvent},
     name::{ConsumerName, CredentialName, TargetName},
     process::rotation::Rotation,
-    resource::consumer::{Consumer, RevisionSet},
+    resource::{
+        consumer::{Consumer, RevisionSet},
+        credential::Version,
+    },
     time::Span,
 };
 
@@ -33,7 +37,7 @@ pub struct LostInstance {
     status: InstanceStatus,
     /// See [`RunningInstance::credentials`].
     credentials: Vec<CredentialName>,
-    /// The events of open rotations that it has enforced.
+    /// The events of open rotations, and the revocations of keys, that it has enforced.
     enforced_revisions: BTreeSet<u64>,
     /// Its receipts for events that were still open, which it does not repeat if it returns.
     receipts: Option<RevisionSet>,
@@ -54,6 +58,53 @@ impl State {
             names.extend(instances.iter().map(|name| format!("{}/{name}", consumer.name)));
         }
         names
+    }
+
+    /// The lost instances of a verifier that may still trust a revoked key.
+    pub(crate) fn lost_instances_trusting<'a>(
+        &self,
+        consumer: &'a Consumer,
+        version: &Version,
+    ) -> Vec<&'a str> {
+        let Some(revision) = self.revocation_revision_of(version) else { return Vec::new() };
+        let mut names = Vec::new();
+        for (name, lost) in &consumer.lost_instances {
+            let may_hold_key = (lost.credentials.is_empty()
+                || lost.credentials.contains(&version.credential))
+                && version.created <= lost.status.seen.plus(caps::INSTANCE_REPORT_INTERVAL)
+                && !lost.enforced_revisions.contains(&revision);
+            if may_hold_key && !self.has_instance_returned(consumer, name) {
+                names.push(name.as_str());
+            }
+        }
+        names
+    }
+
+    fn has_instance_returned(&self, consumer: &Consumer, instance: &str) -> bool {
+        let row = self.instances().get(&(consumer.name.clone(), instance.to_owned()));
+        row.is_some_and(RunningInstance::is_running)
+    }
+
+    /// The event with which a revocation has ended a version, while the feed retains it.
+    fn revocation_revision_of(&self, version: &Version) -> Option<u64> {
+        let event = self.events().get(&version.revoked_revision?)?;
+        event.revocation.is_some().then_some(event.revision)
+    }
+
+    /// The events for which it matters whether a lost instance of this consumer has enforced them.
+    fn revisions_to_remember(
+        &self,
+        consumer: &Consumer,
+        announced: &[(u64, CredentialName, TargetName)],
+    ) -> BTreeSet<u64> {
+        let mut revisions = revisions_for(consumer, announced);
+        for ring in self.credentials().values() {
+            if consumer.holds_key_ring(ring) && self.has_key_ring(ring) {
+                revisions
+                    .extend(self.versions_of(&ring.name).filter_map(|it| self.revocation_revision_of(it)));
+            }
+        }
+        revisions
     }
 
     /// The instances that would report a failure after their receipt for `revision`, but are disconnected and not replaced.
@@ -126,7 +177,8 @@ impl State {
         Some(LostInstance {
             status: InstanceStatus { state: InstanceState::Unknown, ..row.status },
             credentials: row.credentials.clone(),
-            enforced_revisions: revisions_for(consumer, &self.awaited_announcements())
+            enforced_revisions: self
+                .revisions_to_remember(consumer, &self.awaited_announcements())
                 .into_iter()
                 .filter(has_enforced)
                 .collect(),
@@ -204,7 +256,7 @@ impl State {
         if ack.receipt != Receipt::Enforced || self.is_name_of_lost_sidecar(&key) {
             return;
         }
-        let mut revisions = revisions_for(consumer, announced);
+        let mut revisions = self.revisions_to_remember(consumer, announced);
         revisions.retain(|revision| {
             lost.enforced_revisions.contains(revision)
                 || ack.ranges.iter().any(|(first, last)| (*first..=*last).contains(revision))

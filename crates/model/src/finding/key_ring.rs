@@ -71,11 +71,20 @@ impl<'a> FindingSearch<'a> {
             let version = version.filter(|version| version.revoked_revision == Some(event.revision))?;
             let verifiers: Vec<&Consumer> = self.state.verifiers_trusting(version).collect();
             let next_step = format!("revolve consumer get {}", verifiers.first()?.name);
-            let text = format!(
+            let mut text = format!(
                 "Version {number} of `{credential}` is revoked, but {} may still trust it. Make sure that \
                  each reloads its keys, or restart it.",
                 list_consumers(&verifiers)
             );
+            let lost: Vec<&str> =
+                verifiers.iter().flat_map(|it| self.state.lost_instances_trusting(it, version)).collect();
+            if !lost.is_empty() {
+                text = format!(
+                    "{text} Revolve has lost the connection to {}. If the application no longer runs there, run \
+                     `revolve consumer forget NAME --reason REASON`.",
+                    list_named("instance", &lost)
+                );
+            }
             let owners = verifiers.iter().map(|consumer| consumer.owner.clone());
             let object = format!("credential/{credential}/trusted/{number}");
             let finding = Finding::new(Kind::RevokedKeyTrusted, object, event.at, text, next_step)

@@ -166,11 +166,15 @@ impl State {
             .filter(|consumer| consumer.key_role(&credential.name).verifies())
     }
 
-    /// The verifiers that have not confirmed that they dropped a key. A waiver does not count as confirmation.
+    /// The verifiers that have not confirmed that they dropped a key. A waiver does not count as confirmation,
+    /// and neither does the loss of an instance.
     pub fn verifiers_trusting<'a>(&'a self, version: &'a Version) -> impl Iterator<Item = &'a Consumer> {
         let credential = self.credentials().get(&version.credential).filter(|row| self.has_key_ring(row));
         credential.zip(version.revoked_revision).into_iter().flat_map(move |(credential, revision)| {
-            self.verifiers_of(credential).filter(move |consumer| !consumer.enforced.contains(revision))
+            self.verifiers_of(credential).filter(move |consumer| {
+                !consumer.enforced.contains(revision)
+                    || !self.lost_instances_trusting(consumer, version).is_empty()
+            })
         })
     }
 

@@ -57,13 +57,17 @@ fn open_unnamed_streams(machine: &mut Machine) {
 fn rotate(machine: &mut Machine, instances: &[&str]) -> RotationId {
     let id = machine.trigger();
     machine.run(id);
+    acknowledge_as(machine, instances);
+    id
+}
+
+fn acknowledge_as(machine: &mut Machine, instances: &[&str]) {
     machine.deliver("edge");
     for instance in instances {
         let (receipt, ranges) = (Receipt::Enforced, vec![(1, machine.state.revision())]);
         let ack = ConsumerAck { basis: Default::default(), consumer: name("edge"), receipt, ranges };
         machine.ok_by("edge", AcknowledgeEvents { acks: vec![ack], instances: vec![(*instance).into()] });
     }
-    id
 }
 
 #[test]
@@ -111,4 +115,32 @@ fn re_encryption_cannot_be_reported_until_a_lost_writer_is_forgotten() {
     machine.ok(ForgetInstances { consumer: name("edge"), reason: "decommissioned".into() });
     machine.ok(reencrypted(Some("edge"), 2));
     assert_ne!(machine.run(id), []);
+}
+
+#[test]
+fn a_lost_verifier_trusts_a_revoked_key_until_it_returns_or_is_forgotten() {
+    for returns in [false, true] {
+        let mut machine = with_consumer(Some(KeyRole::Verifier), TOKENS);
+        lose_instance(&mut machine);
+        machine.ok(revoke_key(1, ReasonCode::KeyCompromise));
+        acknowledge_as(&mut machine, &["b"]);
+        let findings = finding_texts(&machine, &[Kind::RevokedKeyTrusted]);
+        assert!(findings.contains("instance `a`"), "{findings:?}");
+        if returns {
+            keep_polling(&mut machine, &["a", "b"]);
+        } else {
+            machine.ok(ForgetInstances { consumer: name("edge"), reason: "decommissioned".into() });
+        }
+        assert!(finding_texts(&machine, &[Kind::RevokedKeyTrusted]).is_empty(), "{returns}");
+    }
+}
+
+#[test]
+fn a_verifier_that_is_lost_after_it_has_dropped_a_revoked_key_is_not_reported() {
+    let mut machine = with_consumer(Some(KeyRole::Verifier), TOKENS);
+    keep_polling(&mut machine, &["a", "b"]);
+    machine.ok(revoke_key(1, ReasonCode::KeyCompromise));
+    acknowledge_as(&mut machine, &["a", "b"]);
+    keep_polling(&mut machine, &["b"]);
+    assert!(finding_texts(&machine, &[Kind::RevokedKeyTrusted]).is_empty());
 }
