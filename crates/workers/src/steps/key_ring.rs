@@ -74,10 +74,7 @@ pub(super) async fn step(
             return rotation::step(task, rotation, tools).await;
         }
     };
-    if matches!(
-        outcome,
-        StepOutcome::Unfinished(UnfinishedStep::StoreChanged { .. } | UnfinishedStep::StoreRepaired { .. })
-    ) {
+    if must_leave_stores_unchanged(rotation, &outcome) {
         return Ok(outcome);
     }
     // A store that is down must not keep a revoked key in the others.
@@ -104,6 +101,20 @@ pub(super) async fn step(
         }
     }
     result
+}
+
+/// Whether a check has stopped the retirement, so that the old key stays in the ring of every store.
+fn must_leave_stores_unchanged(rotation: &RotationContext, outcome: &StepOutcome) -> bool {
+    // Stores are checked only if the retirement may wait, so this never keeps a leaked key in them.
+    let is_kept = rotation.proof.stores.is_some()
+        && matches!(outcome, StepOutcome::Failed { .. } | StepOutcome::Unknown { .. });
+    is_kept
+        || matches!(
+            outcome,
+            StepOutcome::Unfinished(
+                UnfinishedStep::StoreChanged { .. } | UnfinishedStep::StoreRepaired { .. }
+            )
+        )
 }
 
 /// The proof erases a trust bundle's old root, so it records how certificates under that root can be recognized.
