@@ -112,6 +112,8 @@ fn is_jwt(text: &str) -> bool {
 #[derive(Deserialize)]
 struct TokenLookupData {
     creation_ttl: u64,
+    /// Missing for the initial root token, which has no lease.
+    #[serde(default)]
     renewable: bool,
     ttl: u64,
 }
@@ -475,6 +477,12 @@ fn error_text(reply: &ParsedResponse) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_lookup_of_an_initial_root_token_is_accepted() {
+        let lookup = r#"{"creation_ttl": 0, "expire_time": null, "policies": ["root"], "ttl": 0}"#;
+        assert!(!serde_json::from_str::<TokenLookupData>(lookup).unwrap().renewable);
+    }
 
     #[test]
     fn only_three_base64url_parts_count_as_a_jwt() {
