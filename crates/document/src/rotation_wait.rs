@@ -191,7 +191,7 @@ pub(crate) fn decide_waits(rotation: &v1::Rotation, facts: &StateFacts<'_>) -> V
         waits.push(detailed_wait(WaitCode::FirstUse, FIRST_USE_TEXT, &rotation.first_use_advice));
     }
     if !needs_person {
-        waits.extend(key_ring_waits(rotation));
+        waits.extend(key_ring_waits(rotation, facts));
     }
     let is_in_overlap = rotation.stage == RotationStage::Drain.as_str() || facts.stopped_in_overlap.is_some();
     if facts.awaits_old_users || (is_in_overlap && !rotation.used_by.is_empty()) {
@@ -277,7 +277,7 @@ fn consumer_waits(rotation: &v1::Rotation, facts: &StateFacts<'_>) -> Vec<v1::Ro
     consumers.iter().map(to_wait).collect()
 }
 
-fn key_ring_waits(rotation: &v1::Rotation) -> Vec<v1::RotationWait> {
+fn key_ring_waits(rotation: &v1::Rotation, facts: &StateFacts<'_>) -> Vec<v1::RotationWait> {
     let mut waits = Vec::new();
     if !rotation.waiting_for_certificates.is_empty() {
         let names = rotation.waiting_for_certificates.clone();
@@ -294,7 +294,12 @@ fn key_ring_waits(rotation: &v1::Rotation) -> Vec<v1::RotationWait> {
         waits.push(v1::RotationWait { names, ..new_wait(WaitCode::Reencryption, &text) });
     }
     if rotation.wait_until_ms > 0 {
-        let wait = if rotation.stage == RotationStage::Drain.as_str() {
+        let wait = if !facts.lost_instances.is_empty() {
+            let lost = facts.lost_instances.join(", ");
+            let text = format!("the time for disconnected {lost} (see `revolve consumer forget`) to run out");
+            let is_draining = rotation.stage == RotationStage::Drain.as_str();
+            new_wait(if is_draining { WaitCode::TokenExpiry } else { WaitCode::CacheExpiry }, &text)
+        } else if rotation.stage == RotationStage::Drain.as_str() {
             new_wait(WaitCode::TokenExpiry, "old tokens to expire")
         } else if rotation.stage == RotationStage::Distribute.as_str() && rotation.cause == "revoked" {
             // A replacement does not wait for caches, and waits for verifiers only until this time.
@@ -395,6 +400,15 @@ mod tests {
         let history = vec![v1::Passage { code: "EndingRepeated".into(), ..Default::default() }];
         let rotation = v1::Rotation { stage: "retire".into(), history, ..Default::default() };
         assert_eq!(texts(&rotation, &StateFacts::default()), ["the timeout of an earlier attempt"]);
+    }
+
+    #[test]
+    fn a_key_ring_names_the_disconnected_instance_that_it_waits_for() {
+        let facts = StateFacts { lost_instances: vec!["api/b".into()], ..Default::default() };
+        for stage in ["distribute", "drain"] {
+            let rotation = v1::Rotation { stage: stage.into(), wait_until_ms: 1, ..Default::default() };
+            assert!(texts(&rotation, &facts)[0].contains("disconnected api/b"), "{stage}");
+        }
     }
 
     #[test]
