@@ -80,6 +80,17 @@ impl State {
         names
     }
 
+    /// A lost instance that may still use the rotation's old version and has not returned, with its consumer.
+    pub(crate) fn find_absent_instance(&self, rotation: &Rotation) -> Option<(ConsumerName, String)> {
+        self.required_receipts(rotation).find_map(|(consumer, _)| {
+            let (name, _) = consumer.lost_instances.iter().find(|(name, lost)| {
+                self.may_hold_old_version(consumer, lost, rotation)
+                    && !self.has_instance_returned(consumer, name)
+            })?;
+            Some((consumer.name.clone(), name.clone()))
+        })
+    }
+
     fn has_instance_returned(&self, consumer: &Consumer, instance: &str) -> bool {
         let row = self.instances().get(&(consumer.name.clone(), instance.to_owned()));
         row.is_some_and(RunningInstance::is_running)

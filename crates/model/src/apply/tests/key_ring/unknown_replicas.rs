@@ -112,6 +112,11 @@ fn re_encryption_cannot_be_reported_until_a_lost_writer_is_forgotten() {
     lose_instance(&mut machine);
     let id = rotate(&mut machine, &["b"]);
     machine.refused(Code::NotYet, reencrypted(Some("edge"), 2));
+    for _ in 0..8 {
+        keep_polling(&mut machine, &["b"]);
+    }
+    assert_eq!(machine.state.unknown_replica_deadline(&machine.rotation(id)), None);
+    machine.refused(Code::NotYet, reencrypted(Some("edge"), 2));
     machine.ok(ForgetInstances { consumer: name("edge"), reason: "decommissioned".into() });
     machine.ok(reencrypted(Some("edge"), 2));
     assert_ne!(machine.run(id), []);

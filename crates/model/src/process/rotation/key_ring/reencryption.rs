@@ -71,6 +71,14 @@ impl Apply for ReportReencryption {
             );
             return refuse(Code::NotYet, message);
         }
+        // No deadline ends this wait, because data that is written with a destroyed key is lost.
+        if let Some((consumer, instance)) = state.find_absent_instance(&rotation) {
+            let message = format!(
+                "instance `{instance}` is disconnected and may still encrypt with the old key: reconnect it, or stop \
+                 it and run `revolve consumer forget {consumer} --reason REASON`, then re-encrypt and report"
+            );
+            return refuse(Code::NotYet, message);
+        }
         if let Some(deadline) = state.unknown_replica_deadline(&rotation) {
             let message = format!(
                 "a disconnected or unnamed replica may still encrypt with the old key: re-encrypt and report in {}, \
