@@ -185,6 +185,11 @@ impl Evidence {
             && count(PlaceStatus::RefusedSoFar) + count(PlaceStatus::Refused) == self.tests.len()
     }
 
+    /// A login may still work at a place that was not reached.
+    fn is_ended_everywhere(&self) -> bool {
+        self.ended && self.places.iter().all(|place| place.found != PlaceStatus::NotReached.as_str())
+    }
+
     /// Whether it will get no further evidence: it is refused, destroyed, unverified or lapsed, or is a tested grant.
     fn is_final(&self) -> bool {
         // A grant that lapsed never had a login.
@@ -212,7 +217,7 @@ impl RevocationStatus {
         let count =
             |is_counted: fn(&Evidence) -> bool| self.evidence.iter().filter(|it| is_counted(it)).count();
         let (total, ended, proven) =
-            (self.evidence.len(), count(|it| it.ended), count(|it| it.refused.0 > 0));
+            (self.evidence.len(), count(Evidence::is_ended_everywhere), count(|it| it.refused.0 > 0));
         let mut text = format!("{ended} of {total} logins ended, {proven} proven");
         if count(|it| it.replacement.is_some()) > 0 {
             let replaced =

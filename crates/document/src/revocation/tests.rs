@@ -116,3 +116,15 @@ fn a_login_that_may_work_under_another_name_has_not_ended() {
         assert_eq!(Evidence::from(&wire).ended, has_ended, "{place}");
     }
 }
+
+#[test]
+fn a_login_does_not_count_as_ended_while_a_place_is_not_reached() {
+    let evidence = [PlaceStatus::NotReached, PlaceStatus::CannotBeAsked].map(|status| v1::Evidence {
+        ended: true,
+        places: vec![v1::AtPlace { found: status.as_str().into(), ..Default::default() }],
+        ..Default::default()
+    });
+    let response = v1::GetRevocationResponse { evidence: evidence.into(), ..Default::default() };
+    let progress = RevocationStatus::from(&response).describe_progress();
+    assert_eq!(progress.as_deref(), Some("1 of 2 logins ended, 0 proven"));
+}
