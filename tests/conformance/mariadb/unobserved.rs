@@ -107,6 +107,31 @@ async fn a_declared_replica_that_is_down_does_not_hide_an_undeclared_one() {
 }
 
 #[tokio::test]
+async fn an_ended_lease_is_disabled_at_a_promoted_replica_that_missed_its_end() {
+    let (primary, replica) = start_primary_and_replica().await;
+    primary.run("CREATE USER revolve_bg_1 IDENTIFIED BY 'temporary'").await;
+    let log_in = async || replica.open("revolve_bg_1", "temporary").await;
+    eventually("the login to be replicated", TIMEOUT, async || log_in().await.is_ok()).await;
+    let application = App(&primary);
+    let mut subject = test_target(&primary, overlapping(), &application);
+    subject.params.insert("endpoints", format!("127.0.0.1:{}", replica.port()));
+    let (provider, temporary) = (connect(&subject), login("revolve_bg_1", "temporary"));
+    let request = RetireRequest { login: &temporary, survivor: None };
+    replica.run("STOP SLAVE").await;
+    provider.retire(&request).await.unwrap();
+    primary.kill();
+
+    // The step keeps failing for as long as the primary is down.
+    let fault = provider.retire(&request).await.unwrap_err();
+    let mut session = log_in().await.unwrap();
+    assert!(fault.message.contains(&format!(":{} is read-only", replica.port())), "{fault}");
+    replica.run("RESET SLAVE ALL; SET GLOBAL read_only = 0").await;
+    provider.retire(&request).await.unwrap_err();
+    assert!(session.query("SELECT 1").await.is_err());
+    assert!(log_in().await.is_err());
+}
+
+#[tokio::test]
 async fn a_replica_without_the_account_is_named_before_a_rotation() {
     let (primary, replica) = start_primary_and_replica().await;
     let (provider, strategy) =

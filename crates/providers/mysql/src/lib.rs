@@ -392,7 +392,10 @@ impl Provider for MySqlProvider {
     async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault> {
         self.protect_admin(request)?;
         let survivor = request.survivor.filter(|survivor| survivor.principal == request.login.principal);
-        let mut users = self.user_manager().await?;
+        let mut users = match self.user_manager().await {
+            Ok(users) => users,
+            Err(fault) => return Err(self.lock_at_promoted_replicas(request.login, fault).await),
+        };
         if survivor.is_some() {
             return users.retire(request.login, survivor).await;
         }

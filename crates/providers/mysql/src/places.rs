@@ -19,7 +19,7 @@ use types::{
 use crate::{
     MySqlProvider, accounts, accounts::MySqlAccount, activity, activity::SessionsByAddress, members,
     members::DiscoveredMembers, quoting::quote_account, random_login, renamed::find_renamed,
-    session::MySqlSession,
+    session::MySqlSession, users::UserManager,
 };
 
 /// How many times to poll replicas for a new password within one attempt.
@@ -97,6 +97,41 @@ impl MySqlProvider {
             }
         }
         Err(fault)
+    }
+
+    /// While the primary fails with `fault`, locks a temporary user at each listed server that accepts writes. Returns
+    /// `fault` with the results, because the primary may come back with the user unlocked. A rotated user is left alone,
+    /// because such a server may have missed its successor.
+    pub(super) async fn lock_at_promoted_replicas(&self, login: &Login, mut fault: Fault) -> Fault {
+        if !login.principal.starts_with(TEMPORARY_PREFIX) {
+            return fault;
+        }
+        let others = &self.connector.servers()[1..];
+        let results = join_all(others.iter().map(|server| self.lock_if_writable(server, login))).await;
+        for (server, result) in others.iter().zip(results) {
+            let outcome = match result {
+                Ok(true) => format!("the login is disabled at {server}"),
+                Ok(false) => format!("{server} is read-only, so the login may still work there"),
+                Err(failure) => format!("the login may still work at {}", at_server(server, failure).message),
+            };
+            fault = fault.with_advice(&outcome);
+        }
+        fault
+    }
+
+    /// Locks a user and terminates its sessions at one server. Returns `false` if the server is read-only.
+    async fn lock_if_writable(&self, server: &Endpoint, login: &Login) -> Result<bool, Fault> {
+        let mut session = self.connector.open_admin_session(server, &self.admin).await?;
+        let server_info = accounts::read_server_info(&mut session).await?;
+        if server_info.read_only {
+            return Ok(false);
+        }
+        let is_private = self.connector.settings().network.is_private();
+        let mut users = UserManager { session, server_info, host: self.user_host(), is_private };
+        let locked = users.retire(login, None).await;
+        // Also after a failure, because a session may hold a lock that blocks the change.
+        activity::terminate_sessions(&mut users.session, &[login.principal.as_str()]).await?;
+        locked.map(|_| true)
     }
 
     pub(super) async fn probe_at_writer(&self, login: &Login) -> Probe {
