@@ -293,7 +293,7 @@ impl TrackedCredential {
         state.failure.as_ref().map(ToString::to_string).or_else(|| state.http_refusal(condition))
     }
 
-    /// Whether an HTTP upstream refuses the version that `condition` waits for.
+    /// Whether an HTTP upstream refuses the version that `condition` waits for, or an MCP server does not start with it.
     pub fn is_refused_over_http(&self, condition: EnforcementCondition) -> bool {
         self.state.borrow().http_refusal(condition).is_some()
     }
@@ -492,7 +492,11 @@ impl CredentialVersions {
 
     fn http_refusal(&self, condition: EnforcementCondition) -> Option<String> {
         let version = self.rotated_to(condition)?;
-        let (number, status) = (version.number, lock(&version.responses).refusal()?);
+        let (number, responses) = (version.number, lock(&version.responses));
+        if responses.fails_to_start() {
+            return Some(format!("the MCP server does not start with version {number}; see the gate's log"));
+        }
+        let status = responses.refusal()?;
         Some(format!("the upstream refuses version {number} with {status} at one or more paths"))
     }
 
@@ -506,8 +510,11 @@ impl CredentialVersions {
     }
 
     fn awaits_responses(&self, condition: EnforcementCondition) -> bool {
-        self.replaced_http_key_at.is_some_and(|since| since.elapsed() < FIRST_RESPONSE_WAIT)
-            && self.rotated_to(condition).is_some_and(|version| lock(&version.responses).awaits_responses())
+        let Some(version) = self.rotated_to(condition) else { return false };
+        let is_recent = |since: Instant| since.elapsed() < FIRST_RESPONSE_WAIT;
+        let responses = lock(&version.responses);
+        (self.replaced_http_key_at.is_some_and(is_recent) && responses.awaits_responses())
+            || responses.awaits_start_since().is_some_and(is_recent)
     }
 
     fn untested_since(&self, condition: EnforcementCondition) -> Option<Instant> {

@@ -151,6 +151,11 @@ impl UpstreamLogin {
         }
     }
 
+    /// Records that a server process with this login has responded to a request, or else that it has failed.
+    pub fn record_process(&self, has_responded: bool) {
+        lock(&self.0.version.responses).record_process(has_responded);
+    }
+
     pub(super) fn has_version(&self, version: &Arc<LoginVersion>) -> bool {
         Arc::ptr_eq(&self.0.version, version)
     }

@@ -2,11 +2,16 @@
 //!
 //! A success may come from a public path, and a refusal may concern only one path. So responses are kept by route, and
 //! compared with those that the previous key got.
+//!
+//! For an MCP server that runs as a process, the gate sees only whether it starts. That can show that a login fails, but
+//! not that it works, because the process may not have used it yet.
 
 use std::{
     collections::BTreeMap,
     hash::{DefaultHasher, Hash as _, Hasher as _},
 };
+
+use tokio::time::Instant;
 
 /// Further routes are counted together, as [`RouteHash::default`].
 const MAX_ROUTES: usize = 256;
@@ -20,6 +25,10 @@ pub(super) struct ResponseLog {
     routes: BTreeMap<RouteHash, RouteResponses>,
     /// The routes at which the previous key has worked.
     expected: BTreeMap<RouteHash, RouteResponses>,
+    /// When this login replaced one that was given to server processes.
+    start_expected_since: Option<Instant>,
+    has_process_responded: bool,
+    has_process_failed: bool,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -48,7 +57,27 @@ impl ResponseLog {
     pub fn for_successor(&self, is_aborted: bool) -> Self {
         let source = if is_aborted || !self.was_accepted() { &self.expected } else { &self.routes };
         let working = source.iter().filter(|(_, responses)| responses.was_accepted).take(MAX_ROUTES);
-        Self { routes: BTreeMap::new(), expected: working.map(|(route, it)| (*route, *it)).collect() }
+        let has_processes = self.has_process_responded || self.has_process_failed;
+        Self {
+            expected: working.map(|(route, it)| (*route, *it)).collect(),
+            start_expected_since: has_processes.then(Instant::now),
+            ..Self::default()
+        }
+    }
+
+    pub const fn record_process(&mut self, has_responded: bool) {
+        self.has_process_responded |= has_responded;
+        self.has_process_failed |= !has_responded;
+    }
+
+    /// Whether a server process has failed with this login, and none has ever responded.
+    pub const fn fails_to_start(&self) -> bool {
+        self.has_process_failed && !self.has_process_responded
+    }
+
+    /// Since when a server process has been expected to respond with this login, unless one has.
+    pub const fn awaits_start_since(&self) -> Option<Instant> {
+        if self.has_process_responded { None } else { self.start_expected_since }
     }
 
     /// Returns whether this is the route's first success.
@@ -88,9 +117,11 @@ impl ResponseLog {
     }
 
     /// Whether a success can be distinguished from that of a public path: the previous key's routes are known, or a route
-    /// that has refused this key has also accepted it.
+    /// that has refused this key has also accepted it. Server processes that have both failed and responded count too.
     pub fn is_conclusive(&self) -> bool {
-        !self.expected.is_empty() || self.routes.values().any(|it| it.was_accepted && it.refusal.is_some())
+        !self.expected.is_empty()
+            || (self.has_process_failed && self.has_process_responded)
+            || self.routes.values().any(|it| it.was_accepted && it.refusal.is_some())
     }
 
     /// Whether the key has yet to be tried, at all or at a route where the previous key worked.

@@ -312,3 +312,23 @@ async fn a_lock_received_after_an_upstream_disconnect_is_reported_as_its_cause()
         .await;
     assert_eq!(cause.await.unwrap().message, "locked");
 }
+
+#[tokio::test]
+async fn a_login_with_which_a_server_process_fails_is_not_acknowledged_until_one_responds() {
+    let (fixture, mut pending) = (TestGate::ready(listener()).await, PendingAcks::default());
+    let (gate, session) = (&fixture.gate, fixture.admit().await.unwrap());
+    gate.mark_tested_only_by_callers(CREDENTIAL);
+    login(&session).await.record_process(true);
+    pending.apply_event(gate, &event(1, CredentialRotated, 2));
+    fixture.complete_fetch(2).await;
+    assert_eq!(pending.next_enforced_range(gate), None, "no process has started yet");
+
+    let (new, later) = (login(&session).await, tokio::time::Instant::now() + Duration::from_secs(1));
+    new.record_process(false);
+    assert_eq!(pending.next_enforced_range(gate), None);
+    assert!(pending.unreported_failure(gate, later).unwrap().1.contains("does not start"));
+
+    new.record_process(true);
+    assert_eq!(pending.next_enforced_range(gate), Some(1..=1));
+    assert_eq!(pending.basis_of(&(1..=1)), "process-alive", "a start does not prove that the login works");
+}

@@ -82,6 +82,7 @@ impl ServerProcess {
         };
         let child = build_command(server, login.as_ref()).and_then(spawn).inspect_err(|refusal| {
             tracing::error!(listener = server.handle.listener().name, "{refusal}");
+            record_process(login.as_ref(), false);
         })?;
         let (input, lines) = mpsc::channel(INPUT_QUEUE);
         let state = watch::Sender::new(ProcessState { open_calls: 1, end: None });
@@ -120,6 +121,13 @@ impl ServerProcess {
 impl Drop for InUseGuard {
     fn drop(&mut self) {
         self.0.send_modify(|state| state.open_calls -= 1);
+    }
+}
+
+/// A rotation halts if processes fail with the new login and none responds.
+fn record_process(login: Option<&UpstreamLogin>, has_responded: bool) {
+    if let Some(login) = login {
+        login.record_process(has_responded);
     }
 }
 
@@ -170,6 +178,7 @@ impl ProcessSupervisor {
             () = self.wait_until_replaceable() => Interruption::Replaced,
             refusal = self.relay_stdio(stdin, stdout, lines) => {
                 tracing::warn!(listener = %self.listener, "{refusal}");
+                record_process(self.login.as_ref(), false);
                 self.router.end(refusal.clone());
                 Interruption::Failed(refusal)
             }
@@ -213,7 +222,11 @@ impl ProcessSupervisor {
         let mut lines = FramedRead::new(stdout, LinesCodec::new_with_max_length(MAX_SERVER_MESSAGE_BYTES));
         loop {
             match lines.next().await {
-                Some(Ok(line)) => drop(self.router.receive(line.as_bytes(), MessageSource::Stdio).await),
+                Some(Ok(line)) => {
+                    if self.router.receive(line.as_bytes(), MessageSource::Stdio).await {
+                        record_process(self.login.as_ref(), true);
+                    }
+                }
                 Some(Err(LinesCodecError::MaxLineLengthExceeded)) => return super::message_too_large(),
                 Some(Err(LinesCodecError::Io(error))) => {
                     return unavailable(format!("failed to read the server's output: {error}"));
