@@ -77,6 +77,8 @@ async fn every_message_is_authorized_and_sessions_belong_to_their_caller() {
 
     let mut other = Caller { task: "theirs", ..caller.clone() };
     assert!(other.request("ping", &json!({})).await.contains(" 404 "));
+    // The lease of the refused request ends at once.
+    timeout(WITHIN / 4, env.wait_for_open_leases(1)).await.unwrap();
     other.session.clear();
     assert!(other.initialize().await.contains("maxProcesses"));
 

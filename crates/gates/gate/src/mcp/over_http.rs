@@ -165,6 +165,8 @@ fn find_conversation(
     })?;
     let conversation = registry.find(sender, id);
     let conversation = conversation.ok_or_else(|| {
+        // Admitting this request may have issued a lease, which must not stay open if nothing uses it.
+        sender.session.close();
         invalid_request(StatusCode::NOT_FOUND, "session not found: send `initialize` again")
     })?;
     let is_known = |version: &HeaderValue| {
