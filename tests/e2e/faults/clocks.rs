@@ -127,6 +127,7 @@ async fn tokens_expire_and_no_grant_begins_while_the_time_of_the_state_is_ahead_
     }
     let error = people.bob.approve_grant(v1::ApproveGrantRequest { id }).await.unwrap_err();
     assert!(error.to_string().contains("ahead of the clock"), "{error}");
+    assert!(error.refused().is_some_and(|refused| refused.code == "cluster_cannot"), "{error}");
     let findings = stage.status().await.findings;
     assert!(findings.iter().any(|finding| finding.text.contains("ahead of the clock")), "{findings:?}");
 

@@ -223,7 +223,7 @@ impl ApiCall {
                 "temporary access would not expire on time, because the cluster's time is {lead} ahead of \
                  the clock and runs at half speed until that has caught up; see `revolve help RevolveClockOff`"
             );
-            return Err(CallError::refused(Code::InvalidRequest, message));
+            return Err(CallError::refused(Code::ClusterCannot, message));
         }
         Ok(())
     }
