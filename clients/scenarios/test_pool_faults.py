@@ -125,6 +125,34 @@ def test_a_pool_catches_up_from_a_snapshot(app, service):
     assert service.query() == app.login()["username"]
 
 
+def test_a_login_that_a_restore_has_lost_stays_while_the_cluster_withholds_its_own(app, service):
+    def act_as_restored(request):
+        if request.route.endswith("/secret"):
+            reads.append(request)
+            return refusal
+        if request.route == "/v1/feed" and not snapshots:
+            return problem(410, "history_gone")
+        response = app.proxy.forward(request)
+        if response and request.route == "/v1/feed/snapshot":
+            response.document["versions"] = []
+            snapshots.append(request)
+        return response
+
+    user, reads, snapshots, refusal = service.query(), [], [], problem(503, "key_unavailable")
+    requests, app.proxy.down = len(app.proxy.requests), {1, 2, 3}
+    eventually(lambda: len(app.proxy.requests) > requests)
+    app.proxy.handle, app.proxy.down = act_as_restored, set()
+    eventually(lambda: snapshots)
+    reads.clear()
+    eventually(lambda: len(reads) > 1)
+    assert service.query() == user
+
+    refusal = problem(403, "permission_denied")
+    eventually(lambda: service.query() is None)
+    app.proxy.handle = app.proxy.forward
+    assert eventually(service.query) == user
+
+
 def test_events_about_another_credential_are_not_acknowledged(app, service):
     other = f"{app.name}-other"
     login = {"strategy": "overlapping", "usernames": [other], "adoptPassword": {"env": "SECRET"}}
