@@ -22,6 +22,8 @@ type login struct {
 	isVerified bool
 	// isFirst is set from the watcher's start until an event about the credential.
 	isFirst bool
+	// isUnlisted is set if the version is newer than all in the last snapshot. The next read of the credential revokes it.
+	isUnlisted bool
 }
 
 func newLogin(secret Secret, err error) *login {

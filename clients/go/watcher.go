@@ -163,7 +163,7 @@ func (w *Watcher) poll(ctx context.Context, wait time.Duration) error {
 			for credential := range w.logins {
 				w.outdated[credential] = true
 				needs = append(needs, credential)
-				w.revoke(credential, func(version uint32) bool { return !update.IsValid(credential, version) })
+				w.applySnapshot(credential, update)
 			}
 			w.pending = nil
 		case Event:
@@ -187,6 +187,19 @@ func (w *Watcher) poll(ctx context.Context, wait time.Duration) error {
 	return err
 }
 
+// applySnapshot revokes the versions that are not valid. It spares a login that is newer than all listed ones, because a
+// restored cluster may lack the only one that works. That cluster then withholds its own with a transient error.
+func (w *Watcher) applySnapshot(credential string, snapshot Snapshot) {
+	current := w.logins[credential]
+	current.isUnlisted = current.err == nil && !slices.ContainsFunc(snapshot.Versions, func(row VersionState) bool {
+		return row.Credential == credential && row.Version >= current.secret.Version
+	})
+	w.revoke(credential, func(version uint32) bool {
+		isSpared := current.isUnlisted && version == current.secret.Version
+		return !isSpared && !snapshot.IsValid(credential, version)
+	})
+}
+
 func (w *Watcher) readOutdated(ctx context.Context, header http.Header) (failures error) {
 	for credential := range w.outdated {
 		if err := w.readLogin(ctx, credential, header); err != nil {
@@ -199,9 +212,11 @@ func (w *Watcher) readOutdated(ctx context.Context, header http.Header) (failure
 }
 
 func (w *Watcher) readLogin(ctx context.Context, credential string, header http.Header) error {
-	current := w.logins[credential]
 	secret, err := w.feed.client.readSecret(ctx, credential, header)
-	next := newLogin(secret, nil)
+	if last := w.logins[credential]; last.isUnlisted && (err == nil || !isTransient(err)) {
+		w.revoke(credential, func(version uint32) bool { return version == last.secret.Version })
+	}
+	current, next := w.logins[credential], newLogin(secret, nil)
 	switch {
 	case ErrorCode(err) == CodeNoSecret:
 		// An older version may still be valid. Each revoked one has its own event.

@@ -490,7 +490,7 @@ function observeQuery(observe: string | undefined): Record<string, string> {
   return observe === "*" ? { all: "true" } : { consumer: observe };
 }
 
-function isTransientError(error: RevolveError): boolean {
+export function isTransientError(error: RevolveError): boolean {
   // Only the cluster can refuse permanently. A proxy may respond with any status while it is being reconfigured.
   const isFromProxy = error.code === "unexpected_answer" || error.code === `http_${error.status}`;
   return error.retryable || error.status === undefined || error.status >= 500 || isFromProxy;

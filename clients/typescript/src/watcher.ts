@@ -1,6 +1,6 @@
 import type { Client, Secret } from "./client.js";
 import { describe, RevolveError } from "./error.js";
-import { Feed, POLL_SECONDS, type Range } from "./feed.js";
+import { Feed, isTransientError, POLL_SECONDS, type Range } from "./feed.js";
 import { Backoff, invalid, sleep, type Transport } from "./transport.js";
 import type { Update } from "./update.js";
 
@@ -55,6 +55,8 @@ export class Watcher {
   readonly #outdated = new Set<string>();
   /** The credentials without an event so far. A halted rollout may have started them with the previous version. */
   readonly #unchanged = new Set<string>();
+  /** The versions in use that are newer than all in the last snapshot, until the credential has been read again. */
+  readonly #unlisted = new Map<string, number>();
   readonly #verified = new WeakSet<Secret>();
   readonly #startedAt = performance.now();
   /** The open connections, each with the function that interrupts it. */
@@ -241,10 +243,17 @@ export class Watcher {
   #apply(update: Update): void {
     const { revision } = update;
     if (update.kind === "snapshot") {
-      const valid = update.versions.filter(({ state }) => state === "active" || state === "tainted");
-      for (const name of this.#logins.keys()) {
+      this.#unlisted.clear();
+      for (const [name, secret] of this.#logins) {
+        const listed = update.versions.filter(({ credential }) => credential === name);
+        const kept = listed.filter(({ state }) => state === "active" || state === "tainted").map((row) => row.version);
+        // A restored cluster may lack the only login that works. It then withholds its own with a transient error.
+        if (secret && listed.every(({ version }) => version < secret.version)) {
+          this.#unlisted.set(name, secret.version);
+          kept.push(secret.version);
+        }
         this.#outdated.add(name);
-        this.#revoke(name, (version) => !valid.some((row) => row.credential === name && row.version === version));
+        this.#revoke(name, (version) => !kept.includes(version));
       }
       this.#unacknowledged = revision > 0 ? [{ range: [1, revision], needs: [...this.#logins.keys()] }] : [];
       return;
@@ -279,11 +288,18 @@ export class Watcher {
     }
   }
 
+  #revokeUnlisted(credential: string): void {
+    const unlisted = this.#unlisted.get(credential);
+    this.#unlisted.delete(credential);
+    this.#revoke(credential, (version) => version === unlisted);
+  }
+
   /** Returns the `Retry-After` of a failure, or `undefined` on success. */
   async #reread(feed: Feed, credential: string): Promise<number | undefined> {
     const { signal } = this.#stop;
     try {
       const secret = await this.#client.secret(credential, { signal });
+      this.#revokeUnlisted(credential);
       const current = this.#logins.get(credential);
       if (current && current.version !== secret.version) {
         const mustWait = this.#unchanged.has(credential) && this.#awaitsPool(credential);
@@ -296,6 +312,9 @@ export class Watcher {
       signal.throwIfAborted();
       this.#onError(error);
       const failure = error instanceof RevolveError ? error : undefined;
+      if (failure && !isTransientError(failure)) {
+        this.#revokeUnlisted(credential);
+      }
       if (failure?.code !== NO_SECRET) {
         return failure?.retryAfterMs ?? 0;
       }

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from ._calls import Calls, Secret
 from ._error import RevolveError
-from ._feed import Feed, generate_instance_name, logger
+from ._feed import Feed, generate_instance_name, is_transient, logger
 from ._options import Options
 from ._steps import REQUEST_TIMEOUT, Backoff, Servers
 from ._transport import AsyncTransport, Transport
@@ -103,6 +103,8 @@ class Watcher:
         """The credentials without an event so far. A halted rollout may have started them with the previous version."""
         self._outdated: set[str] = set()
         """The credentials to read again."""
+        self._unlisted: dict[str, int] = {}
+        """The versions in use that are newer than all in the last snapshot, until the credential has been read again."""
         self._unacknowledged: dict[tuple[int, int], set[str]] = {}
         """Ranges of revisions, each with the credentials whose login must work before it is acknowledged."""
         self._verified: dict[str, Secret] = {}
@@ -254,7 +256,14 @@ class Watcher:
         if isinstance(update, Snapshot):
             self._outdated = set(self._logins)
             self._unacknowledged = {(1, update.revision): set(self._logins)} if update.revision else {}
-            self._revoke(lambda name, version: (name, version) not in update.valid)
+            # A restored cluster may lack the only login that works. It then withholds its own with a transient error.
+            self._unlisted = {
+                name: secret.version
+                for name, secret in self._logins.items()
+                if secret and all(row.version < secret.version for row in update.versions if row.credential == name)
+            }
+            kept = update.valid | self._unlisted.items()
+            self._revoke(lambda name, version: (name, version) not in kept)
             return
         if update.credential:
             if update.credential not in self._logins:
@@ -276,16 +285,23 @@ class Watcher:
             for ref in self._refs:
                 ref.is_revoked |= matches(ref.credential, ref.secret.version)
 
+    def _revoke_unlisted(self, credential: str) -> None:
+        unlisted = self._unlisted.pop(credential, None)
+        self._revoke(lambda name, version: (name, version) == (credential, unlisted))
+
     async def _reread(self, feed: Feed, credential: str) -> float | None:
         """Return the `Retry-After` of a failure, or `None` on success."""
         try:
             secret = await self._transport.run(self._calls.secret(credential))
+            self._revoke_unlisted(credential)
             if self._logins[credential] not in (None, secret):
                 must_wait = credential in self._unchanged and self._awaits_pool(credential)
                 if must_wait or not await self._try_login(feed, credential, secret):
                     return 0
             self._replace_login(credential, secret)
         except RevolveError as error:
+            if not is_transient(error):
+                self._revoke_unlisted(credential)
             if error.code != NO_SECRET:
                 logger.warning("failed to update `%s`; retrying: %s", credential, error)
                 return error.retry_after

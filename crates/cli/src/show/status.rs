@@ -94,7 +94,6 @@ fn render_unconfirmed_restore(restore: &UnconfirmedRestore) -> String {
          Rotations are paused until you confirm.{loss}\n\
          Changes that were made after the backup may be missing. The findings below list the known ones.\n\
          Repeat any revocation or hold that is missing, because Revolve reports those versions to consumers as valid.\n\
-         Once you confirm, connection pools drop any login that the restore has lost, until you rotate it.\n\
          {}Next: Check the findings, and then run `revolve cluster snapshot confirm --reason REASON`.\n",
         time_format::format_utc(Time(restore.at.0)),
         time_format::format_utc(Time(restore.backup_at.0)),

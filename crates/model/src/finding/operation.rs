@@ -119,7 +119,8 @@ impl<'a> FindingSearch<'a> {
                 "The cluster was restored from a backup, and nobody has confirmed the restore. Before you \
                  confirm it, make sure that the original cluster is stopped, and repeat the revocations and \
                  holds from after the backup. Otherwise, Revolve reports those versions to consumers as valid. \
-                 Once you confirm, connection pools drop any login that the restore has lost, until you rotate it.",
+                 Once you confirm, the connection pools of client libraries before 0.6 drop any login that the restore \
+                 has lost, until you rotate it.",
                 "revolve cluster snapshot confirm --reason REASON",
             )
         } else {

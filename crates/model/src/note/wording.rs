@@ -157,8 +157,8 @@ pub(super) const WORDING: &[(NoteCode, &str)] = &[
     (NoteCode::ReplacementLost, "A restore may have lost a newer value of `{name}`. {advice}"),
     (
         NoteCode::RotateWhenReady,
-        "Rotate the credential now. Until then, the connection pools of the client libraries may refuse to \
-         connect, and other applications keep what they have",
+        "Rotate the credential now. Until then, applications keep what they have, but the connection pools of \
+         client libraries before 0.6 may refuse to connect",
     ),
     (
         NoteCode::TemporaryUsersLost,
