@@ -96,7 +96,7 @@ async fn a_replacement_keeps_its_networks_although_its_uses_cannot_be_inherited(
 }
 
 #[tokio::test]
-async fn a_role_of_the_same_name_at_a_new_mount_blocks_a_rotation_and_proves_no_refusal() {
+async fn a_role_of_the_same_name_at_a_new_mount_gets_no_key_and_proves_no_refusal() {
     let (bao, target) = start_openbao().await;
     let adopted = text(&write(&bao, &format!("{ROLE}/secret-id"), json!({})).await["data"]["secret_id"]);
     let deployment = start_single_node().await;
@@ -112,13 +112,20 @@ async fn a_role_of_the_same_name_at_a_new_mount_blocks_a_rotation_and_proves_no_
     assert!(format!("{output:?}").contains("now belongs to another account"), "{output:?}");
 
     let id = revoke(&deployment, "key-compromise", 120_000).await;
-    let status = wait_for_revocation_state(&deployment, &id, "the replacement is published", |status| {
-        status.evidence.iter().any(|evidence| evidence.replacement == "published")
+    let replacement = deployment.rotations().await.remove(0).id;
+    let is_blocked = |rotation: &v1::Rotation| rotation.failure.contains("now belongs to another account");
+    deployment.wait_for_rotation_state(&replacement, "no key is issued", is_blocked).await;
+    let status = wait_for_revocation_state(&deployment, &id, "the refusal is not proven", |status| {
+        let mut tests = status.evidence.iter().flat_map(|evidence| &evidence.tests);
+        tests.any(|test| test.result == "not proven" && !test.provisional)
     })
     .await;
     assert!(status.evidence.iter().all(|evidence| evidence.refused_ms == 0), "{status:?}");
-    let mut tests = status.evidence.iter().flat_map(|evidence| &evidence.tests);
-    assert!(tests.any(|test| test.result == "not proven" && !test.provisional), "{status:?}");
+
+    // The message's steps accept the other account.
+    revoke(&deployment, "cessation-of-operation", 120_000).await;
+    deployment.wait_until_settled(&replacement).await;
+    deployment.rotate().await;
 }
 
 #[tokio::test]

@@ -9,6 +9,7 @@ use model::{
 use provider_sdk::{
     Fault, IssueRequest, IssueSeverity, IssuedKey, KeyInfo, KeyRights, KeyRules, Login, LoginActivity,
     Material, PreflightIssue, Probe, Provider, Requirements, RetireRequest, preflight::fail_if_blocking,
+    rights::find_account_change,
 };
 
 use super::{
@@ -263,6 +264,7 @@ async fn check_inherited_rights(
     provider: &dyn Provider,
 ) -> Result<Option<KeyRights>, Fault> {
     let inherited = rights::read_predecessor_rights(task, rotation, provider).await?;
+    check_account_of_replacement(rotation, inherited.as_ref(), provider).await?;
     let requirements = preflight_requirements(rotation);
     let checked = provider.preflight(Requirements { inherited: inherited.as_ref(), ..requirements }).await;
     let Err(fault) = checked else { return Ok(inherited) };
@@ -281,6 +283,25 @@ async fn check_inherited_rights(
         }
     }
     Ok((!kept.0.is_empty()).then_some(kept))
+}
+
+/// A key with other rights is better than none, but a key of another account is not. While there is a current key, the
+/// preflight check compares the accounts.
+async fn check_account_of_replacement(
+    rotation: &RotationContext,
+    inherited: Option<&KeyRights>,
+    provider: &dyn Provider,
+) -> Result<(), Fault> {
+    if rotation.current.is_some() || !rotation.proof.expects_replacement {
+        return Ok(());
+    }
+    match find_account_change(provider.inspector(), &rotation.strategy, inherited).await? {
+        Some(change) => Err(Fault::rejected(format!(
+            "{change}: undo the rename or update the target; to use that account instead, revoke the credential \
+             with `--reason-code cessation-of-operation`, and then rotate it"
+        ))),
+        None => Ok(()),
+    }
 }
 
 pub(super) fn issue_request<'a>(
