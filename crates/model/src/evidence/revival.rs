@@ -162,7 +162,9 @@ impl State {
         else {
             return;
         };
-        let Strategy::Overlapping { username } = &credential.strategy else { return };
+        let Strategy::Overlapping { username } = &credential.strategy else {
+            return self.report_overwritten_password(&credential);
+        };
         let is_unwatched =
             |it: &Version| it.is_ended_and_erased() && it.principal == *username && it.listed_as().is_none();
         if self.versions_of(name).any(is_unwatched) {
@@ -170,6 +172,32 @@ impl State {
             let text = note!(FormerValuesMayWork, target, name, username);
             self.record_finding_at(target, identity, Kind::EndOutstanding, &former_values_object(name), text);
         }
+    }
+
+    /// A server that has missed the current password has the one before it. If that was revoked or exposed, a person has to
+    /// know so even after a rotation has ended it again.
+    fn report_overwritten_password(&mut self, credential: &Credential) {
+        let Credential { name, target, identity, .. } = credential;
+        let Some(current) = credential.current.and_then(|it| self.versions().get(&(name.clone(), it))) else {
+            return;
+        };
+        let is_overwritten = |it: &&Version| {
+            it.number < current.number && it.principal == current.principal && it.is_ended_and_erased()
+        };
+        let overwritten = self.versions_of(name).rev().find(is_overwritten);
+        if let Some(version) = overwritten.filter(|it| self.was_revoked_or_exposed(it)) {
+            let text = note!(RevokedPasswordMayWork, target, name, version.number, version.principal);
+            let object = format!("credential/{name}/revoked-password");
+            self.record_finding_at(target, Some(identity), Kind::EndOutstanding, &object, text);
+        }
+    }
+
+    fn was_revoked_or_exposed(&self, version: &Version) -> bool {
+        let mut revisions = self.revocations().values().flat_map(|revocation| &revocation.revisions);
+        let mut rotations =
+            self.index.ended_rotations_of(&version.credential).filter_map(|id| self.rotations().get(&id));
+        revisions.any(|at| Some(*at) == version.revoked_revision)
+            || rotations.any(|it| it.replaces_exposed_value() && it.retiring.contains(&version.number))
     }
 
     /// The open finding of [`Self::report_unwatched_values`].
@@ -219,14 +247,7 @@ impl State {
             [first, second] if second == current.principal => first,
             _ => return None,
         };
-        let was_unsafe = |version: &Version| {
-            let mut revisions = self.revocations().values().flat_map(|revocation| &revocation.revisions);
-            let mut rotations =
-                self.index.ended_rotations_of(name).filter_map(|id| self.rotations().get(&id));
-            revisions.any(|at| Some(*at) == version.revoked_revision)
-                || rotations.any(|it| it.replaces_exposed_value() && it.retiring.contains(&version.number))
-        };
-        let has_unsafe_value = self.versions_of(name).filter(|it| it.principal == user).any(was_unsafe);
+        let has_unsafe_value = self.versions_of(name).filter(|it| it.principal == user).any(|it| self.was_revoked_or_exposed(it));
         (!has_unsafe_value && !hooks::is_exposed(self, credential)).then_some(user)
     }
 

@@ -176,6 +176,8 @@ note_codes! {
     FormerValuesMayWork "`{target}` has refused the current value of `{name}`. If it was restored, values that Revolve has \
         ended may work again. Revolve cannot see that, and a rotation may not end them. Remove the old passwords or \
         keys of `{account}` at the target.",
+    RevokedPasswordMayWork "`{target}` has refused the current value of `{name}`. After a restore or a failover, the revoked \
+        version {number} may work there until a rotation completes. Check the target's log for logins of `{user}`.",
     TemporaryUserRevived "User `{user}` of {id} was enabled again at `{target}` after its end, for example by a \
         restore. Revolve disables and removes it. Check that it is gone with its sessions, and find out whether \
         it was used. If it remains, the leader's log says why.",

@@ -5,6 +5,7 @@ use super::{
     incident,
     machine::{
         Machine, alternating, consumer, credential, failed, name, overlapping, prepared_for, revoke, schedule,
+        single,
     },
     places::finding_texts,
     workers::{backup, restored},
@@ -380,6 +381,24 @@ fn a_refused_current_value_warns_of_ended_ones_until_something_has_ended_them_ag
             machine.ok(crate::command::CloseFinding { id, reason: "the old key is deleted".into() });
         }
         assert_eq!(status(&machine), SecretStatus::Refused);
+    }
+}
+
+#[test]
+fn a_refused_replacement_leaves_a_finding_about_the_revoked_password_of_its_user() {
+    for was_revoked in [false, true] {
+        let mut machine = at_newest_level(Machine::with_credential(single()));
+        let id = if was_revoked { compromise(&mut machine) } else { machine.trigger() };
+        machine.run(id);
+        machine.wait(Span::minutes(1));
+        machine.ok_by("system", check_of_second_version(Liveness::Refused));
+        let id = machine.trigger();
+        machine.run(id);
+        assert_eq!(machine.stage(id), RotationStage::Settled);
+
+        let texts = finding_texts(&machine, Kind::EndOutstanding);
+        assert_eq!(texts.len(), usize::from(was_revoked), "{texts:?}");
+        assert!(texts.iter().all(|text| text.contains("version 1")), "{texts:?}");
     }
 }
 
