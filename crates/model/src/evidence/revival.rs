@@ -247,7 +247,10 @@ impl State {
             [first, second] if second == current.principal => first,
             _ => return None,
         };
-        let has_unsafe_value = self.versions_of(name).filter(|it| it.principal == user).any(|it| self.was_revoked_or_exposed(it));
+        let has_unsafe_value = self
+            .versions_of(name)
+            .filter(|it| it.principal == user)
+            .any(|it| self.was_revoked_or_exposed(it));
         (!has_unsafe_value && !hooks::is_exposed(self, credential)).then_some(user)
     }
 

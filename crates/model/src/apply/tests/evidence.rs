@@ -4,8 +4,8 @@ use super::{
     findings::finding_objects,
     incident,
     machine::{
-        Machine, alternating, consumer, credential, failed, name, overlapping, prepared_for, revoke, schedule,
-        single,
+        Machine, alternating, consumer, credential, failed, name, overlapping, prepared_for, revoke,
+        schedule, single,
     },
     places::finding_texts,
     workers::{backup, restored},

@@ -3,6 +3,8 @@
 mod admin_secret;
 mod commands;
 mod gate_password;
+mod lookup;
+mod progress;
 mod respond;
 mod status;
 mod subscribers;
@@ -14,7 +16,8 @@ use serde::{Deserialize, Serialize};
 pub use self::{
     admin_secret::AdminSecret,
     commands::{RecordIssuerRevocation, RecordLeakCheck, ReportLeak},
-    status::{LeakProgress, LeakState, LeakedSecret, SecretStatus},
+    progress::{LeakProgress, LeakState},
+    status::{LeakedSecret, SecretStatus},
     subscribers::SubscriberIndex,
 };
 use crate::{

@@ -1,31 +1,25 @@
-//! Describes a leaked secret and the progress of its incident.
+//! Describes a leaked secret: whether it still works, and how that is known.
 
 use std::cmp::Reverse;
 
-use super::{Leak, SubscriberIndex};
+use super::SubscriberIndex;
 use crate::{
-    State,
-    access::token::Token,
-    caps,
+    State, caps,
     evidence::{RefusalExceptions, is_refused_except_sessions},
     features::leaks::fingerprint::{FingerprintMatch, LeakSubject, ValueStatus},
     finding::sanitize_line,
-    name::{ConsumerName, TargetName},
-    process::{
-        attempt::{Job, Liveness, PlaceObservation},
-        grant::Grant,
-        rotation::RotationStage,
-    },
+    name::TargetName,
+    process::attempt::{Liveness, PlaceObservation},
     resource::{
-        credential::{Credential, LeakAction, Strategy, Version, VersionState},
-        identity::Identity,
+        credential::{LeakAction, Strategy, Version, VersionState},
         target::Target,
     },
     table::Row,
     time::Time,
 };
 
-const REFUSED_SO_FAR: &str = "it is refused so far, and is tested again until the target's delay has passed";
+pub(super) const REFUSED_SO_FAR: &str =
+    "it is refused so far, and is tested again until the target's delay has passed";
 
 /// What a leaked value belongs to. Fields are empty if they do not apply or their row is gone.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,36 +65,9 @@ impl SecretStatus {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LeakProgress {
-    pub secret: LeakedSecret,
-    pub state: LeakState,
-    /// What the incident waits for, with the next step.
-    pub detail: String,
-    pub awaited_consumers: Vec<ConsumerName>,
-    /// Whether nothing is left but the target's delay before the refusal is final.
-    pub is_refused_so_far: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LeakState {
-    /// A person must act.
-    Open,
-    Responding,
-    Closed,
-}
-
-impl LeakState {
-    crate::enum_names! {
-        Open = "open",
-        Responding = "responding",
-        Closed = "closed",
-    }
-}
-
-struct RefusalDoubt {
-    reason: String,
-    next_step: String,
+pub(super) struct RefusalDoubt {
+    pub(super) reason: String,
+    pub(super) next_step: String,
 }
 
 impl State {
@@ -147,7 +114,7 @@ impl State {
     }
 
     /// What a person must do about an admin secret, or about a value that a restore has lost.
-    fn manual_leak_step(&self, found: &FingerprintMatch) -> Option<String> {
+    pub(super) fn manual_leak_step(&self, found: &FingerprintMatch) -> Option<String> {
         if let Some(secret) = found.admin_secret() {
             return Some(secret.next_step().describe());
         }
@@ -167,7 +134,7 @@ impl State {
 
     /// Why a proof of refusal may be out of date. Revolve has erased the value and a report has only its digest, so the test
     /// cannot be repeated. No decision of the state machine reads this, because the cause has a finding of its own.
-    fn doubt_about_refusal(&self, found: &FingerprintMatch) -> Option<RefusalDoubt> {
+    pub(super) fn doubt_about_refusal(&self, found: &FingerprintMatch) -> Option<RefusalDoubt> {
         let (SecretStatus::Refused, refused_at) = self.secret_status(found, self.now()) else { return None };
         if let Some(grant) = self.leaked_grant(found) {
             let (target, user) = (&grant.target, grant.principal.as_deref()?);
@@ -224,110 +191,6 @@ impl State {
         at_gates.filter(|found| self.open_listener_of(&found.subject).is_some()).chain(erased)
     }
 
-    #[must_use]
-    pub fn leak_progress(&self, leak: &Leak) -> LeakProgress {
-        let secret = self.leaked_secret(&leak.found, None);
-        if leak.closed_at.is_none() {
-            let (state, detail) = self.describe_open_leak(leak, secret.status);
-            let awaited_consumers: Vec<_> = self.consumers_awaited_by(leak).cloned().collect();
-            let is_refused_so_far = self.is_refused_so_far(&leak.found)
-                && awaited_consumers.is_empty()
-                && (leak.replacement.is_some()
-                    || self.leaked_credential(&leak.found).is_none_or(|row| row.rotation.is_none()));
-            return LeakProgress { secret, state, detail, awaited_consumers, is_refused_so_far };
-        }
-        let (state, detail) = match self.recorded_leak_finding(leak.id) {
-            Some(id) => {
-                let step =
-                    self.manual_leak_step(&leak.found).unwrap_or_else(|| "disable it at the target".into());
-                let close = format!("then run `revolve finding close {id} --reason REASON`");
-                let detail = match self.describe_exceptions(&leak.found) {
-                    Some(exceptions) => format!("{exceptions}: end its access there, {close}"),
-                    None => format!("Revolve cannot revoke it: {step}, {close}"),
-                };
-                (LeakState::Open, detail)
-            }
-            None => match self.doubt_about_refusal(&leak.found) {
-                Some(doubt) => (LeakState::Open, format!("{}: {}", doubt.reason, doubt.next_step)),
-                None => self.describe_closed_leak(&leak.found, secret.status),
-            },
-        };
-        LeakProgress { secret, state, detail, awaited_consumers: Vec::new(), is_refused_so_far: false }
-    }
-
-    /// An incident does not count as closed while its value is back, as after a restore of the target.
-    fn describe_closed_leak(&self, found: &FingerprintMatch, status: SecretStatus) -> (LeakState, String) {
-        match self.leaked_version(found) {
-            Some(version) if version.is_revived() => (
-                LeakState::Responding,
-                "it was enabled again: waiting for the target to refuse it".to_owned(),
-            ),
-            Some(version) if status == SecretStatus::Unknown && self.has_revival_finding(version) => {
-                (LeakState::Open, "it may work again at the target: see `revolve finding list`".to_owned())
-            }
-            Some(_) | None => (LeakState::Closed, String::new()),
-        }
-    }
-
-    fn describe_open_leak(&self, leak: &Leak, status: SecretStatus) -> (LeakState, String) {
-        let works = status == SecretStatus::Works;
-        let rotation =
-            self.leaked_credential(&leak.found).and_then(|row| self.rotations().get(&row.rotation?));
-        let revoke_by = if works { leak.revoke_by } else { None };
-        let deadline = match revoke_by {
-            Some(_) if self.would_lock_out(leak) => {
-                "; Revolve logs in with it, so it is revoked only after its replacement".to_owned()
-            }
-            Some(_)
-                if self.leaked_version(&leak.found).is_some_and(|version| self.protects_data(version)) =>
-            {
-                "; it encrypts data, so it is retired only after that data is re-encrypted".to_owned()
-            }
-            Some(at) => format!("; the leaked version will be revoked no later than {at}"),
-            None => String::new(),
-        };
-        let open = |text: &str| (LeakState::Open, format!("{text}{deadline}"));
-        let responding = |text: &str| (LeakState::Responding, format!("{text}{deadline}"));
-        let revoke = format!("`revolve leak revoke --incident {}`", leak.id);
-        if works && let Some(refusal) = &leak.refusal {
-            let refusal = refusal.describe();
-            return open(&format!("not revoked, because {refusal}: replace it, then run {revoke}"));
-        }
-        if works && leak.action == LeakAction::Alert {
-            return open(&format!("the policy only alerts: revoke it with {revoke}"));
-        }
-        if self.credential_open_only_at_gates(leak).is_some() {
-            return open(
-                "a gate accepts it: give the application and the listener's `password.file` a new password",
-            );
-        }
-        if self.is_observing() {
-            return open("waiting for `revolve cluster snapshot confirm` after a restore");
-        }
-        match rotation.map(|rotation| (rotation.id, rotation.stage)) {
-            Some((id, RotationStage::Quarantined)) => {
-                open(&format!("the rotation has stopped: see `revolve rotation get {id}`"))
-            }
-            Some((id, _)) if self.pending_manual_step(Job::Rotation(id)).is_some() => {
-                open(&format!("waiting for a manual step: see `revolve rotation get {id}`"))
-            }
-            None if works => {
-                open("no rotation is replacing it: lift any hold, or run `revolve schedule trigger`")
-            }
-            _ if self.open_listener_of(&leak.found.subject).is_some() && !works => {
-                responding("waiting for a gate to refuse it")
-            }
-            _ if self.is_refused_so_far(&leak.found) => responding(REFUSED_SO_FAR),
-            _ if status == SecretStatus::Ending => {
-                let failure = rotation.and_then(|rotation| rotation.progress.retry.last_failure.as_ref());
-                let cause = failure.map(|it| format!("; the last attempt failed: {}", it.message.describe()));
-                responding(&format!("waiting for the target to refuse it{}", cause.unwrap_or_default()))
-            }
-            _ if leak.replacement.is_none() => responding("waiting for the replacement"),
-            _ => responding("waiting for its users to switch"),
-        }
-    }
-
     /// The status of a secret, and since when it is refused if that is known. The worst status at the issuer or at any
     /// gate counts.
     pub(crate) fn secret_status(&self, found: &FingerprintMatch, now: Time) -> (SecretStatus, Option<Time>) {
@@ -343,7 +206,7 @@ impl State {
             .unwrap_or((SecretStatus::Unknown, None))
     }
 
-    fn is_refused_so_far(&self, found: &FingerprintMatch) -> bool {
+    pub(super) fn is_refused_so_far(&self, found: &FingerprintMatch) -> bool {
         self.leaked_version(found).is_some_and(Version::is_refused_so_far)
             && self.open_listener_of(&found.subject).is_none()
     }
@@ -484,7 +347,7 @@ impl State {
         self.leaked_places(found).is_some_and(|places| is_refused_except_sessions(places, self.level()))
     }
 
-    fn describe_exceptions(&self, found: &FingerprintMatch) -> Option<String> {
+    pub(super) fn describe_exceptions(&self, found: &FingerprintMatch) -> Option<String> {
         let places = self.leaked_places(found)?;
         Some(format!("it is {}", sanitize_line(&RefusalExceptions::from_places(places)?.to_string())))
     }
@@ -553,50 +416,5 @@ impl State {
         let mut listed: Vec<String> = all.by_ref().take(caps::MAX_LEAK_DEPENDENTS).collect();
         listed.extend(all.next().map(|_| "and more".to_owned()));
         listed
-    }
-
-    pub(crate) fn leaked_owner(&self, found: &FingerprintMatch) -> Option<&String> {
-        let owner = self.leaked_identity(found).map(|identity| &identity.owner);
-        owner
-            .or_else(|| Some(&self.leaked_grant(found)?.requester))
-            .or_else(|| Some(&self.leaked_token(found)?.principal))
-    }
-
-    pub(crate) fn leaked_target<'a>(&'a self, found: &'a FingerprintMatch) -> Option<&'a TargetName> {
-        self.leaked_credential(found)
-            .map(|row| &row.target)
-            .or_else(|| Some(&self.leaked_grant(found)?.target))
-            .or_else(|| found.admin_secret()?.target())
-    }
-
-    pub(crate) fn leaked_identity(&self, found: &FingerprintMatch) -> Option<&Identity> {
-        let name = self.leaked_credential(found).map(|credential| &credential.identity);
-        self.identities().get(name.or_else(|| Some(&self.leaked_grant(found)?.lease.as_ref()?.identity))?)
-    }
-
-    pub(super) fn leaked_credential(&self, found: &FingerprintMatch) -> Option<&Credential> {
-        let (LeakSubject::Version(name, _) | LeakSubject::GatePassword(name, _)) = &found.subject else {
-            return None;
-        };
-        self.credentials().get(name)
-    }
-
-    pub(super) fn leaked_version(&self, found: &FingerprintMatch) -> Option<&Version> {
-        let (LeakSubject::Version(name, number), ValueStatus::Stored) = (&found.subject, found.status) else {
-            return None;
-        };
-        self.versions().get(&(name.clone(), *number))
-    }
-
-    pub(super) fn leaked_grant(&self, found: &FingerprintMatch) -> Option<&Grant> {
-        let (LeakSubject::Grant(id), ValueStatus::Stored) = (&found.subject, found.status) else {
-            return None;
-        };
-        self.grants().get(id)
-    }
-
-    fn leaked_token(&self, found: &FingerprintMatch) -> Option<&Token> {
-        let LeakSubject::Token { name, created } = &found.subject else { return None };
-        self.tokens().get(name).filter(|token| token.issued == *created)
     }
 }
