@@ -274,7 +274,7 @@ pub(super) fn sever_outcome(
 }
 
 pub(super) fn missed_sessions(place: &str, reason: &str) -> PlaceObservation {
-    let note = format!("its open sessions may still work: {}", strip_place_prefix(reason, place));
+    let note = format!("the login or its sessions may still work: {}", strip_place_prefix(reason, place));
     PlaceObservation::new(place, PlaceStatus::NotReached, note)
 }
 
