@@ -20,7 +20,7 @@ use crate::{
 /// The path of a secret is not valid for its store.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SecretPathError {
-    #[error("`{path}` is not {}", .expected.replacen("The ", "the ", 1))]
+    #[error("`{path}` is not valid (expected: {expected})")]
     Malformed { path: String, expected: &'static str },
     #[error("`{path}` includes the mount: give only the part after `secret/data/`")]
     IncludesMount { path: String },
