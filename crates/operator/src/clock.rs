@@ -26,11 +26,17 @@ impl ApiServerClock {
         let response = kube.send(request).await?;
         let header = response.headers().get(DATE);
         let date = header.and_then(|it| DateTimeParser::new().parse_timestamp(it.as_bytes()).ok());
-        *self.reading() = date.map(|date| (date, Instant::now()));
+        let date = date.unwrap_or_else(|| {
+            tracing::warn!(
+                "the API server's response has no valid `Date`; timing rollouts by this host's clock"
+            );
+            Timestamp::now()
+        });
+        *self.reading() = Some((date, Instant::now()));
         Ok(())
     }
 
-    /// Up to a second behind, because `Date` has whole seconds. Without a reading, it is the time of this host.
+    /// Up to a second behind, because `Date` has whole seconds. Before the first reading, it is the time of this host.
     pub fn now(&self) -> Timestamp {
         let last = *self.reading();
         last.map_or_else(Timestamp::now, |(date, read_at)| date + read_at.elapsed())
