@@ -410,10 +410,15 @@ impl State {
         let server = |name| self.targets().get(name).map(Target::server_key);
         let same_server = server(&old.target) == server(&command.target);
         let gains_user = old.strategy.gains_second_user(&command.strategy);
+        // The audit log records the refusal, so earlier levels keep its text.
+        let is_same_kind = self.level() >= Level::SIXTH && old.strategy.as_str() == command.strategy.as_str();
         let changed = [
             ("identity", old.identity != command.identity),
             ("target", old.target != command.target && !same_server),
-            ("strategy", old.strategy != command.strategy && !gains_user),
+            (
+                if is_same_kind { "usernames" } else { "strategy" },
+                old.strategy != command.strategy && !gains_user,
+            ),
         ];
         let name = &old.name;
         if let Some((field, _)) = changed.into_iter().find(|(_, differs)| *differs) {

@@ -230,6 +230,17 @@ fn ten_thousand_credentials_can_be_declared() {
 }
 
 #[test]
+fn the_refusal_of_another_user_or_strategy_names_the_field_that_has_changed() {
+    let mut machine = Machine::with_credential(single());
+    machine.ok(RaiseLevel { to: Level::NEWEST });
+    let renamed = Strategy::SingleUser { username: "renamed".into() };
+    for (strategy, field) in [(renamed, "`usernames`"), (overlapping(), "`strategy`")] {
+        let refusal = machine.send("alice", credential("orders-db", strategy)).unwrap_err();
+        assert!(format!("{refusal:?}").contains(field), "{refusal:?}");
+    }
+}
+
+#[test]
 fn a_single_user_gains_a_second_one_in_place_between_rotations() {
     let mut machine = Machine::with_credential(single());
     let two = |first: &str| {
