@@ -202,10 +202,11 @@ impl<'a> FindingSearch<'a> {
         let has_outdated_store = rotation.order == RotationOrder::RevokeFirst
             && rotation.completed_stages.contains(RotationStage::Retire)
             && rotation.progress.retry.last_failure.as_ref().is_some_and(|failure| failure.is_at_store);
+        let is_refused = row.is_some_and(|row| self.state.is_current_refused(row));
         let login = match current.is_some() {
             true if expires.is_some_and(|expires| expires <= self.now) => "its value has expired",
             true if self.may_have_lost_only_value(rotation) => "its login may no longer work",
-            true if row.is_some_and(|row| self.state.is_current_refused(row)) => "its login no longer works",
+            true if is_refused => "its login no longer works",
             true if has_outdated_store => "a store may still hold its previous value, which no longer works",
             true => "its login still works",
             false if rotation.retiring.iter().any(|number| self.state.is_live(credential, *number)) => {
@@ -216,7 +217,12 @@ impl<'a> FindingSearch<'a> {
         let awaits_applications = rotation.progress.retry.last_failure.is_none()
             && rotation.completed_stages.contains(RotationStage::Publish)
             && !rotation.completed_stages.contains(RotationStage::Drain);
-        let (advice, next_step) = if awaits_applications {
+        let (advice, next_step) = if awaits_applications && is_refused && rotation.reverting.is_none() {
+            (
+                "Do not switch applications to the new value. Repair it, or abort the rotation.".to_owned(),
+                format!("revolve rotation abort {id} --reason REASON"),
+            )
+        } else if awaits_applications {
             (
                 "Check that its applications have switched to the new value.".to_owned(),
                 format!("run `revolve rotation retry {id}` once the applications have switched"),

@@ -319,7 +319,7 @@ fn a_closed_leak_is_reopened_until_a_person_has_checked_its_revived_login() {
     assert_eq!(state_of(&machine), LeakState::Closed);
 }
 
-fn check_of_second_version(found: Liveness) -> RecordLoginChecks {
+pub(super) fn check_of_second_version(found: Liveness) -> RecordLoginChecks {
     let result = LoginCheckResult {
         credential: name("orders-db"),
         version: 2,

@@ -1,5 +1,6 @@
 //! The overlap protects applications that no consumer speaks for.
 
+use super::evidence::check_of_second_version;
 use super::machine::{
     Machine, alternating, consumer, credential, failed, name, overlapping, revoke, schedule,
 };
@@ -14,7 +15,7 @@ use crate::{
     level::Level,
     name::RotationId,
     process::{
-        attempt::{FailureClass, Job, KeepReason, Step, StepFailure, StepOutcome, UnfinishedStep},
+        attempt::{FailureClass, Job, KeepReason, Liveness, Step, StepFailure, StepOutcome, UnfinishedStep},
         rotation::RotationStage,
     },
     refusal::Code,
@@ -242,6 +243,18 @@ fn an_abort_keeps_a_published_version_while_an_undeclared_application_uses_it() 
             assert_eq!(machine.run(id), [Step::Retire, Step::Sever, Step::ProveRefused]);
             assert_eq!((machine.stage(id), machine.credential().current), (RotationStage::Aborted, Some(1)));
         }
+    }
+}
+
+#[test]
+fn a_stopped_overlap_does_not_advise_switching_to_a_refused_value() {
+    for (found, advice) in [(Liveness::Live, "have switched"), (Liveness::Refused, "abort the rotation")] {
+        let (mut machine, id) = in_overlap(Level::NEWEST, OverlapEndAction::Hold, true);
+        machine.wait(OVERLAP);
+        assert_eq!(machine.stage(id), RotationStage::Quarantined);
+        machine.ok_by("system", check_of_second_version(found));
+        let text = findings(&machine, Kind::RotationQuarantined);
+        assert!(text.contains(advice), "{text}");
     }
 }
 
