@@ -99,8 +99,8 @@ pub(super) const WORDING: &[(NoteCode, &str)] = &[
     ),
     (
         NoteCode::SecretRepaired,
-        "A store held an outdated secret of `{name}`, and Revolve has repaired it. Find out what else \
-         writes to that secret. The repair was: {repairs}",
+        "A store held an outdated secret of `{name}`, and Revolve has repaired it. Unless you have just \
+         added that secret to the credential, find out what else writes to it. The repair was: {repairs}",
     ),
     (
         NoteCode::EndedInUse,

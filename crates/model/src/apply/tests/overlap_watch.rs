@@ -273,6 +273,7 @@ fn a_repair_restarts_the_overlap_and_the_third_stops_the_rotation() {
             machine.attempt(Job::Rotation(id), step, repaired());
             assert!(!findings(&machine, Kind::StoreOutdated).contains("rolled back"));
             assert!(findings(&machine, Kind::StoreOutdated).contains("store `kv`"));
+            assert!(findings(&machine, Kind::StoreOutdated).contains("Unless you have just added"));
             let (written, end) = (machine.now, machine.now.plus(OVERLAP));
             watch_for(&mut machine, id, Span::hours(2), &idle());
             assert_eq!((machine.stage(id), machine.now), (RotationStage::Retire, end));
