@@ -136,12 +136,22 @@ pub async fn run_check(
     limit: Duration,
 ) -> Result<(), HookError> {
     let deadline = Instant::now() + limit;
+    let mut last_failure = None;
     loop {
         match run(argv, hook_env, deadline.saturating_duration_since(Instant::now())).await {
             Ok(()) => return Ok(()),
+            // A retry gets only the remaining time, so its timeout says less than the failure before it.
+            Err(error @ HookError::TimedOut { .. }) => return Err(last_failure.unwrap_or(error)),
             Err(error) if Instant::now() + CHECK_RETRY_DELAY >= deadline => return Err(error),
-            // The output may contain secrets, which only the caller can redact.
-            Err(error) => tracing::debug!("the check failed: {}", error.without_output()),
+            Err(error) => {
+                // The output may contain secrets, which only the caller can redact.
+                if let HookError::Failed { program, status, .. } = &error {
+                    tracing::debug!("the check failed: `{program}` failed with {status}");
+                } else {
+                    tracing::debug!("the check failed: {error}");
+                }
+                last_failure = Some(error);
+            }
         }
         sleep(CHECK_RETRY_DELAY).await;
     }
@@ -241,6 +251,18 @@ mod tests {
         let log = std::fs::read_to_string(log_path).unwrap();
         assert!(log.contains("the check failed: `sh` failed with exit status: 1"), "{log}");
         assert!(!log.contains("s3cret-word"), "{log}");
+    }
+
+    #[tokio::test]
+    async fn a_check_reports_its_failure_if_the_deadline_interrupts_a_retry() {
+        let dir = tempfile::tempdir().unwrap();
+        let script = format!(
+            "cd {}; test -e tried && sleep 600; touch tried; echo refused; exit 1",
+            dir.path().display()
+        );
+        let argv = ["sh", "-c", &script].map(str::to_owned);
+        let error = run_check(&argv, &[], Duration::from_secs(5)).await.unwrap_err();
+        assert_eq!(error.to_string(), "`sh` failed with exit status: 1: refused");
     }
 
     #[tokio::test]
