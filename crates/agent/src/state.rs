@@ -73,6 +73,18 @@ pub struct CredentialState {
     pub problem: Option<String>,
 }
 
+impl CredentialState {
+    /// The last error, or else a file that is no longer as the agent has written it.
+    #[must_use]
+    pub fn describe_problem(&self) -> Option<String> {
+        // Fingerprints are saved before the files change, so they may differ during an installation.
+        if self.problem.is_some() || self.step != InstallStep::Done {
+            return self.problem.clone();
+        }
+        self.files.iter().find_map(|(path, fingerprint)| fingerprint.describe_change(path))
+    }
+}
+
 /// The next step. It is saved before the files change, so that a restarted agent still notifies the application.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -210,6 +222,23 @@ mod tests {
         drop(state_dir);
         assert!(!is_locked(&path));
         assert_eq!(StateDir::open(&path).unwrap().1, state);
+    }
+
+    #[test]
+    fn an_overwritten_file_is_a_problem_once_the_installation_is_done() {
+        let temp = tempfile::tempdir().unwrap();
+        let path = temp.path().join("db.env");
+        let fingerprint = FileFingerprint { text: sha256_hex(b"new"), target: String::new() };
+        for (text, step, is_problem) in [
+            ("new", InstallStep::Done, false),
+            ("old", InstallStep::Notify, false),
+            ("old", InstallStep::Done, true),
+        ] {
+            fs::write(&path, text).unwrap();
+            let files = [(path.clone(), fingerprint.clone())].into();
+            let saved = CredentialState { files, step, ..CredentialState::default() };
+            assert_eq!(saved.describe_problem().is_some(), is_problem, "{text} {step:?}");
+        }
     }
 
     #[test]

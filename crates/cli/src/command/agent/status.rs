@@ -43,10 +43,10 @@ pub fn print_status(output: &Output, state_dir: &Path, max_age: Option<Span>) ->
         credential,
         // The agent saves version 0 for a key ring without a current key.
         version: saved.version.filter(|version| *version != 0),
-        ring: saved.ring,
+        ring: saved.ring.clone(),
         since: Timestamp(saved.since_ms),
         in_use: saved.version.is_some() && !saved.lacks_key && saved.step == InstallStep::Done,
-        problem: saved.problem,
+        problem: saved.describe_problem(),
     });
     let status = AgentStatus {
         running: state::is_locked(state_dir),
