@@ -80,7 +80,7 @@ async fn export_ledger(app: &App, args: ExportLedgerArgs) -> CommandResult {
             Ok(Some(response)) => response,
             Ok(None) if !args.follow => return Ok(ExitKind::Done),
             Err(status) if !args.follow || !retries.may_resume(&status, after) => {
-                return Err(anyhow::anyhow!("the ledger stream was interrupted: {status}").into());
+                return Err(anyhow::anyhow!("failed to export the ledger: {}", status.message()).into());
             }
             ended @ (Ok(None) | Err(_)) => {
                 let cause = ended.as_ref().err().map(tonic::Status::message);

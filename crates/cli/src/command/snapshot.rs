@@ -175,7 +175,7 @@ async fn save_backup_to_file(app: &App, args: SaveSnapshotArgs) -> CommandResult
     loop {
         let message = stream.message().await;
         let Some(part) =
-            message.map_err(|status| anyhow::anyhow!("the backup stream was interrupted: {status}"))?
+            message.map_err(|status| anyhow::anyhow!("failed to save the backup: {}", status.message()))?
         else {
             break;
         };

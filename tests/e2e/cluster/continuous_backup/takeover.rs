@@ -34,7 +34,10 @@ async fn a_rehearsal_can_be_inspected_and_touches_nothing() {
     rehearsal.assert_refused("revolve credential check shop", "rehearsal");
     rehearsal.assert_refused(&format!("{CONFIRM} --force"), "rehearsal");
     rehearsal.assert_refused("revolve cluster snapshot save copy.backup --reason nightly", "rehearsal");
-    rehearsal.assert_refused("revolve ledger export copy.ledger", "rehearsal");
+    rehearsal.assert_refused(
+        "revolve ledger export copy.ledger",
+        "export the ledger: this cluster is a rehearsal",
+    );
     assert_eq!(site.node.run(files), before);
 }
 
