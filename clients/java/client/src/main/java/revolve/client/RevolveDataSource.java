@@ -18,6 +18,7 @@ import java.util.Map;
 import java.util.Set;
 import java.util.UUID;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.LongPredicate;
 import java.util.function.Predicate;
 import java.util.regex.Pattern;
 import revolve.client.Messages.Event;
@@ -45,6 +46,8 @@ public class RevolveDataSource extends HikariDataSource {
     private final List<Update> pending = new ArrayList<>();
     /** Set at first, because a pool starts with the previous version during a halted rollout. */
     private boolean needsLogin = true;
+    /** Matches the versions that are newer than all in the last snapshot, until the credential has been read again. */
+    private LongPredicate isUnlisted = version -> false;
 
     private long evictedAt = System.nanoTime();
 
@@ -138,17 +141,21 @@ public class RevolveDataSource extends HikariDataSource {
             return;
         }
         pending.add(update);
-        // The first login already reflects these updates, such as a hold that has been lifted.
-        if (update.revision() <= startRevision) {
+        // The first login already reflects these events, such as a hold that has been lifted.
+        if (update instanceof Event && update.revision() <= startRevision) {
             return;
         }
         if (update instanceof Snapshot snapshot) {
-            var valid = snapshot.versions().stream()
-                    .filter(row ->
-                            row.credential().equals(credential) && row.state().matches("active|tainted"))
+            var rows = snapshot.versions().stream()
+                    .filter(row -> row.credential().equals(credential))
+                    .toList();
+            var valid = rows.stream()
+                    .filter(row -> row.state().matches("active|tainted"))
                     .map(row -> row.version())
                     .toList();
-            connector.revoke(version -> !valid.contains(version));
+            // A restored cluster may lack the only login that works. It then withholds its own with a transient error.
+            isUnlisted = version -> rows.stream().allMatch(row -> row.version() < version);
+            connector.revoke(version -> !valid.contains(version) && !isUnlisted.test(version));
             needsLogin = true;
         } else if (update instanceof Event event && event.credential() != null) {
             connector.revoke(version -> event.kind().equals("credential-revoked") && event.version() == version);
@@ -182,9 +189,16 @@ public class RevolveDataSource extends HikariDataSource {
 
     private void reloadLogin() throws SQLException, InterruptedException {
         try {
-            connector.switchTo(client.secret(credential));
+            var login = client.secret(credential);
+            revokeUnlisted();
+            connector.switchTo(login);
         } catch (RevolveException error) {
-            if (!error.code().equals("no_secret")) {
+            boolean hasNoSecret = error.code().equals("no_secret");
+            boolean isTransient = error.status() == 0 || error.status() >= 500 || error.isRetryable();
+            if (hasNoSecret || !isTransient) {
+                revokeUnlisted();
+            }
+            if (!hasNoSecret) {
                 throw error;
             }
             // An older version may still be valid. Each revoked one has its own event.
@@ -192,6 +206,11 @@ public class RevolveDataSource extends HikariDataSource {
         }
         needsLogin = false;
         evictConnections();
+    }
+
+    private void revokeUnlisted() {
+        connector.revoke(isUnlisted);
+        isUnlisted = version -> false;
     }
 
     private void reportFailure(Exception error) throws InterruptedException {
