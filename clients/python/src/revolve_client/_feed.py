@@ -403,7 +403,7 @@ class Feed:
         is_tls = error.code == TLS
         self._tls_failures = self._tls_failures + 1 if is_tls else 0
         # The files may hold new certificates, which are read again after a failure.
-        is_transient = self._tls_failures <= len(self._servers) if is_tls else is_transient(error)
+        is_transient = self._tls_failures <= len(self._servers) if is_tls else is_transient_error(error)
         has_time_left = self._patience is None or time.monotonic() - self._last_success_at < self._patience
         if not (is_transient and has_time_left):
             raise error
@@ -419,7 +419,7 @@ class Feed:
         self._delay = self._backoff.next_delay()
 
 
-def is_transient(error: RevolveError) -> bool:
+def is_transient_error(error: RevolveError) -> bool:
     """Return whether the same request may succeed later."""
     # Only the cluster can refuse permanently. A proxy may respond with any status while it is being reconfigured.
     is_from_proxy = error.code in {"unexpected_answer", f"http_{error.status}"}

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from ._calls import Calls, Secret
 from ._error import RevolveError
-from ._feed import Feed, generate_instance_name, is_transient, logger
+from ._feed import Feed, generate_instance_name, is_transient_error, logger
 from ._options import Options
 from ._steps import REQUEST_TIMEOUT, Backoff, Servers
 from ._transport import AsyncTransport, Transport
@@ -300,7 +300,7 @@ class Watcher:
                     return 0
             self._replace_login(credential, secret)
         except RevolveError as error:
-            if not is_transient(error):
+            if not is_transient_error(error):
                 self._revoke_unlisted(credential)
             if error.code != NO_SECRET:
                 logger.warning("failed to update `%s`; retrying: %s", credential, error)
