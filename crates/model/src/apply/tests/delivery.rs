@@ -170,6 +170,36 @@ fn an_overlap_ends_only_after_a_recent_report_of_a_consumer_that_offers_one() {
 }
 
 #[test]
+fn a_check_of_many_consumers_stays_valid_although_their_reports_take_minutes() {
+    let consumers = Vec::from_iter((0..300).map(|number| format!("binding-{number}")));
+    let report_all = |machine: &mut Machine| {
+        for consumer in &consumers {
+            machine.ok(ReportDelivery { consumer: name(consumer), confirms_overlap: true, ..report("", "") });
+            machine.wait(Span(450));
+        }
+    };
+    for (strategy, step) in [(single(), Step::Prepare), (alternating(), Step::Watch)] {
+        let mut machine = Machine::with_credential(strategy);
+        machine.ok(RaiseLevel { to: Level::NEWEST });
+        for name in &consumers {
+            machine.ok(consumer(name, true));
+        }
+        report_all(&mut machine);
+        let id = machine.trigger();
+        if step == Step::Watch {
+            machine.run(id);
+            for consumer in &consumers {
+                machine.deliver(consumer);
+                machine.enforce(consumer, 1);
+            }
+        }
+        assert_waits(&mut machine, id, step);
+        report_all(&mut machine);
+        assert_eq!(machine.run(id).first(), Some(&step));
+    }
+}
+
+#[test]
 fn a_value_does_not_expire_while_its_rotation_waits() {
     let mut machine = Machine::with_target();
     machine.ok(RaiseLevel { to: Level::NEWEST });
