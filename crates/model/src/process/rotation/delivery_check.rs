@@ -16,6 +16,7 @@ use crate::{
     State, caps,
     feed::delivery::{DeliveringInstance, DeliveryReport},
     finding::sanitize_line_up_to,
+    level::Level,
     name::{ConsumerName, CredentialName, IdentityName, RotationId},
     note::{Note, note},
     process::{JobProcess as _, attempt::Job},
@@ -26,6 +27,9 @@ use crate::{
 const CHECK_VALIDITY: Span = Span::minutes(2);
 /// Likewise, how long it lets an overlap end.
 const OVERLAP_CHECK_VALIDITY: Span = Span::seconds(30);
+/// Added for each instance. One operator reports on its bindings in turn, and a check that expires before the last report
+/// would be repeated for ever.
+const VALIDITY_PER_INSTANCE: Span = Span(500);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeliveryCheck {
@@ -124,10 +128,9 @@ impl State {
             return false;
         };
         let (now, is_overlap) = (self.now(), rotation.stage == RotationStage::Drain);
-        let validity = if is_overlap { OVERLAP_CHECK_VALIDITY } else { CHECK_VALIDITY };
         let confirmed_since = match rotation.delivery_check {
             DeliveryCheck::Skipped => return false,
-            DeliveryCheck::Passed(since) if now.since(since) <= validity => since,
+            DeliveryCheck::Passed(since) if self.is_check_recent(rotation, since) => since,
             DeliveryCheck::Passed(_) | DeliveryCheck::NotStarted | DeliveryCheck::Waiting { .. } => now,
         };
         let current =
@@ -146,6 +149,17 @@ impl State {
         true
     }
 
+    fn is_check_recent(&self, rotation: &Rotation, since: Time) -> bool {
+        let is_overlap = rotation.stage == RotationStage::Drain;
+        let validity = if is_overlap { OVERLAP_CHECK_VALIDITY } else { CHECK_VALIDITY };
+        let age = self.now().since(since);
+        if age <= validity || self.level() < Level::SIXTH {
+            return age <= validity;
+        }
+        let instances = self.unconfirmed_instances(rotation, Time(u64::MAX));
+        age.0 <= instances.fold(validity.0, |total, _| total + VALIDITY_PER_INSTANCE.0)
+    }
+
     /// Ends a rotation's check if it has passed, or if there is no time left for it.
     pub(crate) fn update_delivery_check(&mut self, id: RotationId) {
         let Some(rotation) = self.rotations().get(&id) else { return };
@@ -153,7 +167,7 @@ impl State {
         if self.awaited_delivery(rotation).is_none() {
             let mut passed = Rotation { delivery_check: DeliveryCheck::Passed(since), ..rotation.clone() };
             // The target was not watched during the wait, so a long one does not count towards the quiet period.
-            if passed.stage == RotationStage::Drain && self.now().since(since) > OVERLAP_CHECK_VALIDITY {
+            if passed.stage == RotationStage::Drain && !self.is_check_recent(rotation, since) {
                 passed.watch.resumed_at = Some(self.now());
             }
             self.write_rotation(passed);
