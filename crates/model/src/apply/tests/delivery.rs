@@ -193,6 +193,7 @@ fn a_check_of_many_consumers_stays_valid_although_their_reports_take_minutes() {
                 machine.enforce(consumer, 1);
             }
         }
+        machine.wait(Span::seconds(1));
         assert_waits(&mut machine, id, step);
         report_all(&mut machine);
         assert_eq!(machine.run(id).first(), Some(&step));
