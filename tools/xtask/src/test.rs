@@ -187,7 +187,7 @@ fn run_jobs(
         output_directory: &run_directory,
     };
     let (started, total_jobs) = (Instant::now(), jobs.len());
-    runner.run(jobs, |result| {
+    let mut finished = |result: runner::JobResult| {
         if let Some(passed) = &mut passed {
             let count = result.outcome.is_ok().then(|| report::passed_tests(&result.output));
             if let Err(error) = passed.record(keys[&result.name], count) {
@@ -195,7 +195,11 @@ fn run_jobs(
             }
         }
         report.record(result, total_jobs);
-    });
+    };
+    let (heavy, others) = jobs.into_iter().partition(|job| suites::HEAVY.contains(&job.suite));
+    let parallel_jobs = args.jobs.map_or(default_jobs / 2, NonZeroUsize::get);
+    JobRunner { parallel_jobs, extra_jobs: 0, ..runner }.run(heavy, &mut finished);
+    runner.run(others, finished);
     fs::remove_dir_all(&run_directory)?;
     let times_file = test_env_dir().join("times.txt");
     fs::write(&times_file, report.times())?;
