@@ -8,8 +8,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow};
-use rustix::io::retry_on_intr;
-use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
+use rustix::io::{Errno, retry_on_intr};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use super::load;
 
@@ -102,7 +102,14 @@ impl JobRunner<'_> {
         let has_timed_out = exited.recv_timeout(self.timeout).is_err();
         let processor_time = load::processor_time(child.id()).unwrap_or_default();
         if has_timed_out {
+            // What a script has started would otherwise run on, and slow down the other jobs.
+            let children = children_of(child.id());
             child.kill()?;
+            for pid in children {
+                // It may have exited meanwhile.
+                kill_process(pid, Signal::TERM)
+                    .or_else(|error| if error == Errno::SRCH { Ok(()) } else { Err(error) })?;
+            }
         }
         let outcome = match child.wait()? {
             _ if has_timed_out => Err(anyhow!("killed after {:?}", self.timeout)),
@@ -111,6 +118,12 @@ impl JobRunner<'_> {
         };
         Ok((outcome, processor_time))
     }
+}
+
+/// The processes that the main thread of `pid` has started. Empty if the host does not list them.
+fn children_of(pid: u32) -> Vec<Pid> {
+    let listing = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
+    listing.split_whitespace().filter_map(|child| Pid::from_raw(child.parse().ok()?)).collect()
 }
 
 #[cfg(test)]
