@@ -116,13 +116,14 @@ async fn a_cron_job_with_one_short_query_finishes_its_rotation() {
     let is_in_stage =
         |stage: &str| node.run("revolve rotation list -o json").contains(&format!(r#""stage": "{stage}""#));
     eventually("the new login", WITHIN, async || is_in_stage("drain")).await;
-    // A busy host can miss a session of a few milliseconds, so the job gets a few runs.
-    for _ in 0..3 {
+    // A busy host can miss a session of a few milliseconds, so the job keeps running as it would under cron.
+    eventually("the rotation to finish", WITHIN, async || {
         let output =
             node.run(&format!(r#"{exec} -- sh -c 'psql -tA "$DATABASE_URL" -c "SELECT session_user"'"#));
         assert!(output.contains("app_b"), "{output}");
-    }
-    eventually("the rotation to finish", WITHIN, async || is_in_stage("settled")).await;
+        is_in_stage("settled")
+    })
+    .await;
     assert!(shop.postgres.try_login("app", OLD_PASSWORD).await.is_err());
 }
 

@@ -40,7 +40,7 @@ async fn owner_leave_lists_revoked_and_retained_tokens() {
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{stderr}");
     assert!(
-        stderr.contains("revoked tokens: laptop\n") && stderr.contains("spare tokens: billing;"),
+        stderr.contains("revoked tokens: laptop\n") && stderr.contains("tokens that keep working: billing;"),
         "{stderr}"
     );
 }
