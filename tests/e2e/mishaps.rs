@@ -96,6 +96,7 @@ async fn abort<K: SecretKind>(site: &mut Site<K>, mishap: Mishap, stage: &str) {
     eprintln!("=== an abort in `{stage}`");
     let before = site.current_version().await;
     let id = site.trigger_and_stop_in(stage).await;
+    let published = site.current_version().await;
     site.begin(mishap).await;
     site.node.run(&format!("revolve rotation abort {id} --reason test --yes"));
     site.release(stage);
@@ -104,6 +105,18 @@ async fn abort<K: SecretKind>(site: &mut Site<K>, mishap: Mishap, stage: &str) {
     })
     .await;
     site.end(mishap).await;
+    site.watch("the abort to finish, or a store to get the old version", async |site| {
+        site.is_idle().await || site.store_repair_finding().await.is_some()
+    })
+    .await;
+    if let Some(finding) = site.store_repair_finding().await {
+        // Applications may have read the aborted version there after they had acknowledged, so it gets the full overlap.
+        assert!(published != before && !site.is_idle().await);
+        site.node.run(&format!("revolve finding close {finding} --reason test --yes"));
+        site.node.run(&format!(
+            "revolve revocation create version shop@{published} --reason-code superseded --reason test --yes"
+        ));
+    }
     site.watch("the abort to finish", async |site| site.is_idle().await).await;
     assert_eq!(site.current_version().await, before);
 }

@@ -283,6 +283,12 @@ impl<K: SecretKind> Site<K> {
         self.client.get_secret(v1::GetSecretRequest { credential: "shop".into() }).await.unwrap().version
     }
 
+    /// The id of the finding that Revolve has repaired a store. Findings about a lasting state have no id.
+    pub async fn store_repair_finding(&self) -> Option<String> {
+        let findings = self.client.list_findings(v1::ListFindingsRequest::default()).await.unwrap().findings;
+        findings.into_iter().find(|it| it.kind == "store-outdated" && !it.id.is_empty()).map(|it| it.id)
+    }
+
     async fn findings(&self) -> Vec<String> {
         let findings = self.client.list_findings(v1::ListFindingsRequest::default()).await.unwrap().findings;
         findings.into_iter().map(|finding| format!("{}: {}", finding.kind, finding.text)).collect()

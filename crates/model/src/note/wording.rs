@@ -100,7 +100,8 @@ pub(super) const WORDING: &[(NoteCode, &str)] = &[
     (
         NoteCode::SecretRepaired,
         "A store held an outdated secret of `{name}`, and Revolve has repaired it. Unless you have just \
-         added that secret to the credential, find out what else writes to it. The repair was: {repairs}",
+         added that secret to the credential, or the store was down during an abort, find out what else \
+         writes to it. The repair was: {repairs}",
     ),
     (
         NoteCode::EndedInUse,
