@@ -115,17 +115,17 @@ async fn a_role_of_the_same_name_at_a_new_mount_gets_no_key_and_proves_no_refusa
     let replacement = deployment.rotations().await.remove(0).id;
     let is_blocked = |rotation: &v1::Rotation| rotation.failure.contains("now belongs to another account");
     deployment.wait_for_rotation_state(&replacement, "no key is issued", is_blocked).await;
+
+    // The message's steps accept the other account.
+    revoke(&deployment, "cessation-of-operation", 120_000).await;
+    deployment.wait_until_settled(&replacement).await;
+    deployment.rotate().await;
     let status = wait_for_revocation_state(&deployment, &id, "the refusal is not proven", |status| {
         let mut tests = status.evidence.iter().flat_map(|evidence| &evidence.tests);
         tests.any(|test| test.result == "not proven" && !test.provisional)
     })
     .await;
     assert!(status.evidence.iter().all(|evidence| evidence.refused_ms == 0), "{status:?}");
-
-    // The message's steps accept the other account.
-    revoke(&deployment, "cessation-of-operation", 120_000).await;
-    deployment.wait_until_settled(&replacement).await;
-    deployment.rotate().await;
 }
 
 #[tokio::test]
