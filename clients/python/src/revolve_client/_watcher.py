@@ -104,7 +104,7 @@ class Watcher:
         self._outdated: set[str] = set()
         """The credentials to read again."""
         self._unlisted: dict[str, int] = {}
-        """The versions in use that are newer than all in the last snapshot, until the credential has been read again."""
+        """The versions in use that are newer than all in the last snapshot, until the credential is read again."""
         self._unacknowledged: dict[tuple[int, int], set[str]] = {}
         """Ranges of revisions, each with the credentials whose login must work before it is acknowledged."""
         self._verified: dict[str, Secret] = {}
