@@ -190,12 +190,12 @@ def check_replacement(trial: Trial, adopted: Key) -> None:
             assert active_rights() == [adopted.rights]
         if rotations:
             wait_until("the rotation ends", lambda: not trial.read_status().get("rotation"))
-    wait_until("the refusal is final", lambda: "refused" in trial.read_version(1))
+    wait_until("the refusal is final", lambda: trial.read_version(1).get("refused"))
     # No recipe can show that the password of a retired user has not come back.
     is_unproven = trial.is_generated and trial.strategy == "alternating-users"
     if is_unproven:
         # Until its refusal is final, Revolve keeps the last retired password and tests it.
-        wait_until("the last retired password is erased", lambda: "refused" in trial.read_version(1 + rotations))
+        wait_until("the last retired password is erased", lambda: trial.read_version(1 + rotations).get("refused"))
     checked = trial.run_revolve("credential", "check", name, must_fail=is_unproven)
     assert ("is still refused" in checked) == is_unproven, checked
 
