@@ -133,14 +133,12 @@ final class Follower {
     }
 
     private void pauseOrThrow(RevolveException error) throws InterruptedException {
-        // Only the cluster can refuse permanently. A proxy may respond with any status while it is being reconfigured.
-        boolean isFromProxy = error.code().equals("http_" + error.status());
         boolean isTransient =
                 switch (error.code()) {
                     // A certificate and its key may be replaced one after the other.
                     case "tls" -> ++tlsFailures <= MAX_TLS_FAILURES;
-                    case "outcome_unknown", "unexpected_answer", "invalid_options" -> true;
-                    default -> error.isRetryable() || error.status() >= 500 || isFromProxy;
+                    case "gap", "interrupted", "invalid_name", "invalid_place", "plaintext" -> false;
+                    default -> error.isTransient();
                 };
         if (!isTransient) {
             throw error;

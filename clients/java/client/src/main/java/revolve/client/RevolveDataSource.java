@@ -173,7 +173,7 @@ public class RevolveDataSource extends HikariDataSource {
             }
         } catch (SQLException | RevolveException error) {
             acknowledgeIfDrained(RevolveDataSource::isRevocation);
-            boolean isTransient = error instanceof RevolveException read && (read.status() == 0 || read.isRetryable());
+            boolean isTransient = error instanceof RevolveException read && read.isTransient();
             if (!isTransient) {
                 reportFailure(error);
             }
@@ -194,8 +194,7 @@ public class RevolveDataSource extends HikariDataSource {
             connector.switchTo(login);
         } catch (RevolveException error) {
             boolean hasNoSecret = error.code().equals("no_secret");
-            boolean isTransient = error.status() == 0 || error.status() >= 500 || error.isRetryable();
-            if (hasNoSecret || !isTransient) {
+            if (hasNoSecret || !error.isTransient()) {
                 revokeUnlisted();
             }
             if (!hasNoSecret) {

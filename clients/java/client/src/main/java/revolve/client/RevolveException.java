@@ -57,6 +57,13 @@ public final class RevolveException extends RuntimeException {
         return retryAfter;
     }
 
+    /** Returns whether the same request may succeed later. */
+    boolean isTransient() {
+        // Only the cluster can refuse permanently. A proxy may respond with any status while it is being reconfigured.
+        boolean isFromProxy = code.equals("unexpected_answer") || code.equals("http_" + status);
+        return retryable || status == 0 || status >= 500 || isFromProxy;
+    }
+
     static RevolveException invalidOptions(String message, String remedy) {
         return new RevolveException("invalid_options", message, remedy);
     }
