@@ -290,6 +290,8 @@ def main() -> None:
         names = ("url", "params", "access", "refused_access", "accounts", "first_value")
         settings = {name: getattr(server.service, name, None) for name in names}
         print(json.dumps(settings | {"port": server.port}), flush=True)
+        # Python runs its exit handlers only if the signal has a handler.
+        signal.signal(signal.SIGTERM, lambda *_: None)
         signal.pause()
         return
     port = options.port or find_free_port()

@@ -4,6 +4,7 @@ use std::process::Command;
 
 use async_trait::async_trait;
 use harness::{Child, eventually, surroundings};
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::{
@@ -40,6 +41,13 @@ impl MockProcess {
         })
         .await;
         Self { settings, process, _logs: logs }
+    }
+}
+
+impl Drop for MockProcess {
+    /// Lets the mock stop the servers that it has started.
+    fn drop(&mut self) {
+        self.process.stop_blocking(Signal::SIGTERM, super::TIMEOUT);
     }
 }
 
