@@ -13,9 +13,10 @@
 //!   or is replaced does none of that. This counts only once a rotation has been acknowledged without a name, because the
 //!   revocation sets of libraries before 0.6 poll without a name beside a named handler or pool. Later ones mark their
 //!   polls, which nodes do not report.
-//! - A named replica does not acknowledge for an unnamed one. If the consumer has acknowledged without a name since the old
-//!   version was created, and still has an unnamed reader, the overlap goes on until that reader acknowledges too. A reader
-//!   that is busy switching does not poll, so it counts if it was seen at any time during the rotation.
+//! - A named replica does not acknowledge for an unnamed one, so the overlap goes on until an unnamed reader acknowledges too.
+//!   The exception is a reader that has followed the feed since before the old version was created and has acknowledged
+//!   nothing since: it only reads. A reader that is busy switching does not poll, so it counts if it was seen at any time
+//!   during the rotation.
 
 use std::collections::BTreeMap;
 
@@ -52,6 +53,8 @@ pub struct UnnamedStreams {
     pub(super) enforced_at: Option<Time>,
     /// When an unnamed reader was last reported. `None` once the last unnamed stream has closed.
     read_at: Option<Time>,
+    /// When an unnamed reader last appeared while there was none.
+    reading_since: Option<Time>,
 }
 
 /// A node has seen a poll or an open stream without an instance name.
@@ -94,7 +97,7 @@ impl UnnamedStreams {
 
     /// Whether an overlap may be waiting for a reader, which has stopped since.
     pub(super) fn has_lost_reader(&self, now: Time) -> bool {
-        self.enforced_at.is_some() && self.read_at.is_some() && !self.has_reader(now)
+        self.read_at.is_some() && !self.has_reader(now)
     }
 
     /// How long two of the open streams are known to have been open together.
@@ -133,6 +136,9 @@ impl UnnamedStreams {
     }
 
     fn record_reader(&mut self, reader: &UnnamedReader, now: Time) {
+        if !self.has_reader(now) {
+            self.reading_since = Some(now);
+        }
         self.read_at = Some(now);
         let mut are_several = reader.has_concurrent_polls;
         let last = self.addresses.last();
@@ -154,8 +160,7 @@ impl UnnamedStreams {
 }
 
 impl UnnamedReader {
-    /// Whether a node has to report it. What is known is confirmed on the full minute, and after an event if the reader may
-    /// be one that acknowledges.
+    /// Whether a node has to report it. What is known is confirmed on the full minute, and after an event.
     #[must_use]
     pub fn is_news(&self, state: &State, now: Time) -> bool {
         let Some(consumer) = state.consumers().get(&self.consumer) else { return false };
@@ -166,7 +171,7 @@ impl UnnamedReader {
         let newest_event = state.events().get(&state.revision());
         let is_due = known.read_at.is_none_or(|at| {
             at.0 / REPORT_INTERVAL.0 < now.0 / REPORT_INTERVAL.0
-                || (known.enforced_at.is_some() && newest_event.is_some_and(|event| event.at > at))
+                || newest_event.is_some_and(|event| event.at > at)
         });
         state.has_restart_budget() && (may_show_several || is_due)
     }
@@ -186,11 +191,12 @@ impl State {
         let old_version =
             rotation.from.and_then(|number| self.versions().get(&(rotation.credential.clone(), number)));
         let is_unnamed_behind = |streams: &UnnamedStreams, revision: u64| {
-            let acknowledges =
-                streams.enforced_at.is_some_and(|at| old_version.is_some_and(|old| at >= old.created));
+            let last_sign = streams.enforced_at.max(streams.reading_since);
+            let may_acknowledge =
+                last_sign.is_some_and(|at| old_version.is_some_and(|old| at >= old.created));
             let still_reads =
                 streams.has_reader(self.now()) || streams.read_at.is_some_and(|at| at > rotation.started);
-            acknowledges && still_reads && streams.enforced_up_to < revision
+            may_acknowledge && still_reads && streams.enforced_up_to < revision
         };
         // A consumer that declares several instances cannot acknowledge without a name.
         self.required_receipts(rotation)

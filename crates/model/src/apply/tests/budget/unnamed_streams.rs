@@ -119,11 +119,23 @@ fn unnamed_pollers_get_the_full_overlap_unless_one_replica_could_have_made_their
 }
 
 #[test]
-fn unnamed_pollers_beside_a_named_replica_delay_nothing() {
-    let mut rollout = Rollout::rotating(0, &[]);
-    let reader =
-        UnnamedReader { consumer: name("edge"), address: "10.0.0.1".into(), has_concurrent_polls: true };
-    rollout.machine.ok(ConfirmConnections { unnamed_readers: vec![reader], ..Default::default() });
+fn an_unnamed_poller_beside_a_named_replica_delays_only_its_first_rotation() {
+    let mut rollout = Rollout::serving(Machine::alternating(), 0, &[]);
+    rollout.poll_without_name();
+    rollout.machine.wait(Span::seconds(1));
+    rollout.publish(&[]);
+    rollout.enforce("a");
+    assert!(!rollout.is_acknowledged());
+    for _ in 0..60 {
+        rollout.machine.wait(Span::minutes(1));
+        rollout.poll_without_name();
+    }
+    rollout.machine.run(rollout.id);
+    assert_eq!(rollout.machine.stage(rollout.id), RotationStage::Settled);
+
+    // It has acknowledged nothing in a whole rotation, so it only reads.
+    rollout.publish(&[]);
+    rollout.poll_without_name();
     rollout.enforce("a");
     assert!(rollout.is_acknowledged());
 }
