@@ -343,7 +343,7 @@ pub fn receipts(state: &State, revocation: &event::Revocation, now: Time) -> Vec
         let (event, revision) = (state.events().get(revision), *revision);
         state.notified_consumers(revocation, revision).map(move |consumer| {
             let deadline = event.map_or(revocation.deadline, |event| consumer.deadline(event));
-            receipt_standing(consumer, revision, deadline, now)
+            receipt_standing(state, consumer, revision, deadline, now)
         })
     };
     revocation.revisions.iter().flat_map(standings).collect()
@@ -476,16 +476,22 @@ impl FromRow<&Grant> for v1::Evidence {
     }
 }
 
-fn receipt_standing(consumer: &Consumer, revision: u64, deadline: Time, now: Time) -> v1::ReceiptStanding {
+fn receipt_standing(
+    state: &State,
+    consumer: &Consumer,
+    revision: u64,
+    deadline: Time,
+    now: Time,
+) -> v1::ReceiptStanding {
     let is_late = now >= deadline;
-    let (status, failed) = consumer.receipt_status(revision, is_late);
+    let (status, failed) = state.receipt_status(consumer, revision, is_late);
     let enforced = status == ReceiptStatus::Enforced;
     v1::ReceiptStanding {
         consumer: consumer.name.to_string(),
         revision,
         required: consumer.required,
         delivered: consumer.delivered >= revision,
-        received: enforced || consumer.received.contains(revision),
+        received: consumer.enforced.contains(revision) || consumer.received.contains(revision),
         enforced,
         failed,
         overdue: is_late && status.is_outstanding(),

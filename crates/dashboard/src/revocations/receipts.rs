@@ -66,7 +66,7 @@ pub(super) fn collect_receipts<'a>(
         let applicable = events.iter().filter(applies_to_consumer);
         let statuses = applicable.clone().map(|(revision, event)| {
             let deadline = event.map_or(revocation.deadline, |event| consumer.deadline(event));
-            let (progress, failure) = consumer.receipt_status(*revision, now >= deadline);
+            let (progress, failure) = state.receipt_status(consumer, *revision, now >= deadline);
             (progress, deadline, failure)
         });
         let (progress, deadline, failure) = statuses.min()?;

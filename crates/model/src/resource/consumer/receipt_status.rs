@@ -1,6 +1,7 @@
 //! How far a consumer has come with one event.
 
 use super::Consumer;
+use crate::{State, feed::event::EventSubject};
 
 /// Ordered from worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,11 +22,37 @@ impl ReceiptStatus {
     }
 }
 
-impl Consumer {
-    /// Returns the status for one revision, and with [`ReceiptStatus::Failed`] the reason. `is_late` says that the event's
-    /// deadline has passed.
+impl State {
+    /// Returns a consumer's status for one revision, and with [`ReceiptStatus::Failed`] the reason. `is_late` says that the
+    /// event's deadline has passed.
     #[must_use]
-    pub fn receipt_status(&self, revision: u64, is_late: bool) -> (ReceiptStatus, String) {
+    pub fn receipt_status(
+        &self,
+        consumer: &Consumer,
+        revision: u64,
+        is_late: bool,
+    ) -> (ReceiptStatus, String) {
+        let (status, failure) = consumer.receipt_status(revision, is_late);
+        if status == ReceiptStatus::Enforced && self.has_lost_verifier(consumer, revision) {
+            return (if is_late { ReceiptStatus::Overdue } else { ReceiptStatus::Received }, failure);
+        }
+        (status, failure)
+    }
+
+    /// Whether the event revokes a key that a lost instance of the consumer may still trust.
+    fn has_lost_verifier(&self, consumer: &Consumer, revision: u64) -> bool {
+        let subject = self.events().get(&revision).map(|event| &event.about);
+        let Some(EventSubject::Version { credential, version }) = subject else { return false };
+        self.versions().get(&(credential.clone(), *version)).is_some_and(|version| {
+            version.revoked_revision == Some(revision)
+                && !self.lost_instances_trusting(consumer, version).is_empty()
+                && self.verifiers_trusting(version).any(|it| it.name == consumer.name)
+        })
+    }
+}
+
+impl Consumer {
+    fn receipt_status(&self, revision: u64, is_late: bool) -> (ReceiptStatus, String) {
         let is_received = self.received.contains(revision);
         let status = if self.enforced.contains(revision) {
             ReceiptStatus::Enforced

@@ -131,12 +131,18 @@ fn a_lost_verifier_trusts_a_revoked_key_until_it_returns_or_is_forgotten() {
         acknowledge_as(&mut machine, &["b"]);
         let findings = finding_texts(&machine, &[Kind::RevokedKeyTrusted]);
         assert!(findings.contains("instance `a`"), "{findings:?}");
+        let is_outstanding = |machine: &Machine| {
+            let revision = machine.version(1).revoked_revision.unwrap();
+            machine.state.receipt_status(&machine.consumer("edge"), revision, false).0.is_outstanding()
+        };
+        assert!(is_outstanding(&machine));
         if returns {
             keep_polling(&mut machine, &["a", "b"]);
         } else {
             machine.ok(ForgetInstances { consumer: name("edge"), reason: "decommissioned".into() });
         }
         assert!(finding_texts(&machine, &[Kind::RevokedKeyTrusted]).is_empty(), "{returns}");
+        assert!(!is_outstanding(&machine), "{returns}");
     }
 }
 
