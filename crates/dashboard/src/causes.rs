@@ -7,18 +7,19 @@ mod cache;
 mod consumers;
 mod rotations;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 pub(crate) use cache::FindingsCache;
 pub(super) use cache::{current_summary, local_summary};
 use model::{
     State,
     finding::{Finding, FindingFilter, Kind, Severity, command_words},
-    name::{CredentialName, NodeId, ScheduleName, TargetName},
+    name::{CredentialName, ScheduleName, TargetName},
     resource::{identity::Identity, notification::ResourceSelector},
     table::StateDigest,
     time::Time,
 };
+use node::{consensus::ClusterView, service::admin::finding::unreachable_nodes};
 pub(super) use rotations::RotationActivity;
 
 use crate::{change_kind::Change, estate::EstateSummary};
@@ -111,19 +112,15 @@ struct SummaryScope<'a> {
 }
 
 impl FindingsSummary {
-    fn compute(
-        state: &State,
-        selector: &ResourceSelector,
-        now: Time,
-        silent_nodes: &BTreeMap<NodeId, Time>,
-    ) -> Self {
+    fn compute(state: &State, selector: &ResourceSelector, now: Time, view: &ClusterView) -> Self {
         let scope = SummaryScope { state, selector, now };
         let (mut causes, awaited) = consumers::collect_causes(scope);
         let (rotation_causes, activity) = rotations::collect_causes(scope, &awaited);
         causes.extend(rotation_causes);
         let kinds = Kind::ALL.into_iter().filter(|kind| !LOCALLY_COMPUTED_KINDS.contains(kind));
         let findings =
-            FindingFilter::default().select(state.findings_of_kinds(kinds, selector, now, silent_nodes));
+            state.findings_of_kinds(kinds, selector, view.real_time(now), &unreachable_nodes(view, now));
+        let findings = FindingFilter::default().select(findings);
         causes.extend(
             findings
                 .chunk_by(|one, other| (one.severity, &one.cause) == (other.severity, &other.cause))

@@ -70,8 +70,8 @@ impl NotificationDispatcher {
     /// Starts sending the messages that are due, and returns how long to wait before checking again.
     async fn send_due(self: &Arc<Self>, unreachable_since: &mut BTreeMap<NodeId, Time>) -> Duration {
         let ReconcileContext { consensus, runtime, .. } = &self.context;
-        let now = consensus.now();
-        track_unreachable(unreachable_since, &consensus.view(), now);
+        let (now, view) = (consensus.now(), consensus.view());
+        track_unreachable(unreachable_since, &view, now);
         if consensus.local().finding_channels().next().is_none() {
             return POLL_INTERVAL;
         }
@@ -94,7 +94,7 @@ impl NotificationDispatcher {
             }
             let (notification, changes) = run_blocking(|| {
                 let notification = state.notification_with_sent(notification);
-                let changes = state.next_delivery(&notification, now, unreachable_since);
+                let changes = state.next_delivery(&notification, view.real_time(now), unreachable_since);
                 (notification, changes)
             });
             if !changes.is_empty() {

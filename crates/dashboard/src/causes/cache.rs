@@ -8,7 +8,6 @@ use std::{
 };
 
 use model::{State, resource::notification::ResourceSelector, time::Span};
-use node::service::admin::finding::unreachable_nodes;
 use tokio::sync::{Semaphore, watch};
 
 use super::FindingsSummary;
@@ -111,9 +110,8 @@ impl SummarySlot {
     }
 
     fn refresh(&self, context: &DashboardContext, state: &State) -> Arc<FindingsSummary> {
-        let now = context.consensus.now();
-        let silent_nodes = unreachable_nodes(&context.consensus.view(), now);
-        let summary = Arc::new(FindingsSummary::compute(state, &self.selector, now, &silent_nodes));
+        let (now, view) = (context.consensus.now(), context.consensus.view());
+        let summary = Arc::new(FindingsSummary::compute(state, &self.selector, now, &view));
         self.latest.send_replace(Some(Arc::clone(&summary)));
         summary
     }

@@ -26,6 +26,8 @@ pub(crate) struct FindingSearch<'a> {
     pub(crate) state: &'a State,
     pub(crate) selector: &'a ResourceSelector,
     pub(crate) now: Time,
+    /// The real time, by which keys and certificates expire. It is before `now` after the cluster has run with a fast clock.
+    pub(crate) clock: Time,
     /// The nodes that the leader cannot reach, and since when.
     pub(crate) unreachable_nodes: &'a BTreeMap<NodeId, Time>,
 }
@@ -36,6 +38,10 @@ type Findings<'a> = Box<dyn Iterator<Item = Finding> + 'a>;
 pub(crate) type FindingSource = (Kind, for<'a> fn(FindingSearch<'a>) -> Findings<'a>);
 
 impl<'a> FindingSearch<'a> {
+    pub(super) const fn at_real_time(self) -> Self {
+        Self { now: self.clock, ..self }
+    }
+
     pub(super) fn findings_of_kind(self, kind: Kind) -> impl Iterator<Item = Finding> + 'a {
         self.derived_by_core(kind).chain(hooks::findings(self, kind)).chain(self.recorded_findings(kind))
     }
@@ -60,7 +66,7 @@ impl<'a> FindingSearch<'a> {
             }
             Kind::LoginRefused => Box::new(self.logins_refused().chain(self.new_logins_refused())),
             Kind::AccessEnding => Box::new(self.access_ending()),
-            Kind::KeyExpiring => Box::new(self.keys_expiring().chain(self.own_access_expiring())),
+            Kind::KeyExpiring => Box::new(self.at_real_time().expiries_at_targets()),
             Kind::KeyRotationWaiting => Box::new(
                 self.open_rotations().filter_map(move |rotation| self.key_rotation_waiting(rotation)),
             ),

@@ -36,8 +36,11 @@ impl<'a> FindingSearch<'a> {
         let tokens = self.state.tokens_by_purpose().into_iter().flat_map(move |(purpose, tokens)| {
             tokens.iter().filter_map(|token| self.token_ending(token, purpose, &tokens)).collect::<Vec<_>>()
         });
-        tokens
-            .chain(self.latest_certificates().into_values().filter_map(move |it| self.certificate_ending(it)))
+        tokens.chain(
+            self.latest_certificates()
+                .into_values()
+                .filter_map(move |it| self.at_real_time().certificate_ending(it)),
+        )
     }
 
     /// Names the cause in findings about consumers that can no longer call the cluster.

@@ -12,7 +12,11 @@ use crate::{
 };
 
 impl<'a> FindingSearch<'a> {
-    pub(super) fn keys_expiring(self) -> impl Iterator<Item = Finding> + 'a {
+    pub(super) fn expiries_at_targets(self) -> impl Iterator<Item = Finding> + 'a {
+        self.keys_expiring().chain(self.own_access_expiring())
+    }
+
+    fn keys_expiring(self) -> impl Iterator<Item = Finding> + 'a {
         self.state.versions().marked().filter_map(move |(_, version)| {
             if version.state != VersionState::Active {
                 return None;
@@ -35,7 +39,7 @@ impl<'a> FindingSearch<'a> {
         })
     }
 
-    pub(super) fn own_access_expiring(self) -> impl Iterator<Item = Finding> + 'a {
+    fn own_access_expiring(self) -> impl Iterator<Item = Finding> + 'a {
         let unrotated = self
             .state
             .access_expiries()

@@ -35,6 +35,7 @@ impl State {
                     state: self,
                     selector: &notification.settings.selector,
                     now,
+                    clock: now,
                     unreachable_nodes: &unreachable_nodes,
                 }
                 .legacy_key(credential)

@@ -140,7 +140,7 @@ impl Finding {
 }
 
 impl State {
-    /// The findings that `notification` selects at `now`.
+    /// The findings that `notification` selects at the real time `now`, which the state's time may be ahead of.
     /// `unreachable_nodes` maps each unreachable node to the time since which it has been unreachable.
     #[must_use]
     pub fn findings_for_notification(
@@ -176,7 +176,8 @@ impl State {
         now: Time,
         unreachable_nodes: &BTreeMap<NodeId, Time>,
     ) -> Vec<Finding> {
-        let search = derive::FindingSearch { state: self, selector, now, unreachable_nodes };
+        let (clock, now) = (now, now.max(self.now()));
+        let search = derive::FindingSearch { state: self, selector, now, clock, unreachable_nodes };
         let mut findings: Vec<_> = kinds.into_iter().flat_map(|kind| search.findings_of_kind(kind)).collect();
         search.soften_after_upgrade(&mut findings);
         findings.sort_by(|one, other| {

@@ -59,6 +59,12 @@ pub struct ClusterMemberView {
 }
 
 impl ClusterView {
+    /// The time of this node's clock when the cluster's time is `now`.
+    #[must_use]
+    pub fn real_time(&self, now: Time) -> Time {
+        Time(now.0.saturating_sub(self.state_lead.unwrap_or_default().0))
+    }
+
     /// Whether `node` is reachable, as far as this node can tell. The committed state alone is not enough: it is
     /// meaningless while there is no leader, and a leader that cannot commit cannot update it. So the leader's latest
     /// report counts too.

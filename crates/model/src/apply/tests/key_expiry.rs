@@ -312,3 +312,14 @@ fn a_rotation_is_late_once_it_has_taken_as_long_as_the_key_has_left() {
     machine.wait_until(hour(81));
     assert_eq!(findings_of(&machine, Kind::KeyExpiring).len(), 1);
 }
+
+#[test]
+fn a_key_expires_by_the_real_time_although_a_fast_clock_has_moved_the_state() {
+    let mut machine = expiring_at(hour(100));
+    machine.ok(RemoveSchedule { name: name("nightly") });
+    machine.wait_until(hour(200));
+    machine.ok(RaiseLevel { to: Level::FIFTH });
+    assert!(warning(&machine).contains("expired"));
+    machine.now = hour(1);
+    assert!(warning(&machine).contains("expires"), "{}", warning(&machine));
+}

@@ -47,7 +47,7 @@ impl State {
         unreachable_nodes: &BTreeMap<NodeId, Time>,
     ) -> FindingChanges {
         let findings = self.findings_for_notification(notification, now, unreachable_nodes);
-        let mut changes = notification.pending_changes(findings, now);
+        let mut changes = notification.pending_changes(findings, now.max(self.now()));
         if self.level() < Level::FOURTH {
             notification.limit_delivery_below_level_4(&mut changes);
         }

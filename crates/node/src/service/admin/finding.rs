@@ -72,8 +72,12 @@ pub fn matching_findings(call: &ApiCall, state: &State, filter: &FindingFilter) 
     let unreachable = unreachable_nodes(&view, call.now());
     // Several kinds of finding scan every credential, which in a large cluster takes longer than the heartbeat timeout.
     run_blocking(|| {
-        let mut findings =
-            state.findings_of_kinds(filter.kinds(), &ResourceSelector::default(), call.now(), &unreachable);
+        let mut findings = state.findings_of_kinds(
+            filter.kinds(),
+            &ResourceSelector::default(),
+            view.real_time(call.now()),
+            &unreachable,
+        );
         findings.extend(view.state_lead.map(|lead| time_is_ahead(state.now(), lead)));
         filter.select(findings)
     })
