@@ -72,6 +72,7 @@ string_enum! {
         OverlapPastDeadline = "overlap-past-deadline",
         OverlapAfterRepair = "overlap-after-repair",
         OverlapAfterAbort = "overlap-after-abort",
+        OverlapForStoreReaders = "overlap-for-store-readers",
         FullOverlap = "full-overlap",
         MinimumOverlap = "minimum-overlap",
     }
@@ -87,6 +88,7 @@ impl WaitCode {
                 | Self::OverlapPastDeadline
                 | Self::OverlapAfterRepair
                 | Self::OverlapAfterAbort
+                | Self::OverlapForStoreReaders
                 | Self::FullOverlap
                 | Self::MinimumOverlap
         )
@@ -241,6 +243,11 @@ fn overlap_reason(state: &State, rotation: &Rotation) -> (WaitCode, &'static str
         (WaitCode::OverlapAfterRepair, "the readers of a repaired store")
     } else if rotation.is_reverted() {
         (WaitCode::OverlapAfterAbort, "the switch back to the previous version")
+    } else if state.gives_store_readers_full_overlap(rotation) {
+        (
+            WaitCode::OverlapForStoreReaders,
+            "the readers of a store (set the schedule's `overlapMin` to the time they need)",
+        )
     } else if state.required_consumers_of(rotation).next().is_none() || state.is_timed_overlap(rotation) {
         (WaitCode::FullOverlap, "the end of the overlap")
     } else if state.awaits_first_use(rotation) && rotation.used_by.is_empty() {

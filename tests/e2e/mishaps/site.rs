@@ -56,7 +56,8 @@ pub trait SecretKind {
 pub fn declare(node: &SingleNode, name: &str, target: &str, credential: &str) {
     let identity =
         "owner: web, purpose: runs the shop, workload: shop, environment: test, reviewBy: 2099-12-31";
-    let policy = "overlapMax: 1h, overlapQuiet: 1s, ackWithin: 5s, stepTimeout: 12s";
+    let for_readers = if credential.contains("stores:") { "overlapMin: 1s, " } else { "" };
+    let policy = format!("{for_readers}overlapMax: 1h, overlapQuiet: 1s, ackWithin: 5s, stepTimeout: 12s");
     for (kind, spec) in [
         ("Identity", identity.to_owned()),
         ("Target", target.to_owned()),

@@ -39,7 +39,7 @@ metadata: {name: orders-db}
 spec:
   credential: orders-db
   timing: {every: 365d}
-  policy: {overlapQuiet: 2s, stepTimeout: 10s, maxAttempts: 20}
+  policy: {overlapMin: 1s, overlapQuiet: 2s, stepTimeout: 10s, maxAttempts: 20}
 ---
 apiVersion: revolve/v1
 kind: Consumer

@@ -83,7 +83,7 @@ pub async fn has_required_consumer(
     }))
 }
 
-/// Says who still uses the old value of a credential without a required consumer, and what protects them.
+/// Says who still uses the old value during a full overlap, and what protects them.
 pub async fn print_protection(
     app: &App,
     client: &Client,

@@ -28,6 +28,7 @@ use crate::{
     wait::{self, PollStatus},
 };
 
+const KEPT: &str = "Revolve keeps the old login";
 const START_CONSUMER_ADVICE: &str = ". Start the application with `revolve exec`, an agent or a client";
 
 #[derive(Debug, clap::Args)]
@@ -57,7 +58,10 @@ pub async fn run(app: &App, args: RotateArgs) -> CommandResult {
     app.output.print_note(&format!("Rotating `{}` ({id})", args.name));
     let rotation = follow_rotation(app, &client, &id, 0, args.timeout).await?;
     let credential = query::fetch_credential(&client, &rotation.credential).await?;
-    if is_in_overlap(&rotation) && !readers::has_required_consumer(&client, &credential).await? {
+    if is_in_overlap(&rotation)
+        && (waits_for_store_readers(&rotation)
+            || !readers::has_required_consumer(&client, &credential).await?)
+    {
         app.output.print_text(&Rotation::from(&rotation), &format!("{}\n", describe_overlap(&rotation)))?;
         let on_overlap_end = policy.unwrap_or_default().on_overlap_end;
         readers::print_protection(app, &client, &rotation, &credential, &on_overlap_end).await;
@@ -174,17 +178,11 @@ pub async fn follow_rotation(
         } else if !rotation.failure.is_empty() {
             PollStatus::Pending(format!("  retrying: {}", escape_line(&rotation.failure)))
         } else if !rotation.waiting_for_delivery.is_empty() {
-            let status = if rotation.stage == "drain" {
-                "the old login keeps working"
-            } else {
-                "nothing has changed yet"
-            };
+            let status = if rotation.stage == "drain" { KEPT } else { "nothing has changed yet" };
             let advice = format!("{status}, and `revolve rotation retry {id}` forces the rotation");
             PollStatus::Pending(format!("  waiting for {}; {advice}", escape_line(&awaited)))
         } else if awaited.is_empty() && rotation.stage == "drain" && rotation.switch_unconfirmed {
-            PollStatus::Pending(
-                "  the new login has not been seen in use yet; the old login keeps working".to_owned(),
-            )
+            PollStatus::Pending(format!("  the new login has not been seen in use yet; {KEPT}"))
         } else if awaited.is_empty() {
             PollStatus::Pending(String::new())
         } else if let Some(phase) = document.describe_phase() {
@@ -192,8 +190,8 @@ pub async fn follow_rotation(
         } else {
             let is_overwritten = rotation.stage == "drain"
                 && query::fetch_credential(client, &rotation.credential).await?.strategy == "single-user";
-            let old_login = if is_overwritten { "has already stopped working" } else { "keeps working" };
-            PollStatus::Pending(format!("  waiting for {awaited}; the old login {old_login}{advice}"))
+            let status = if is_overwritten { "the old login has already stopped working" } else { KEPT };
+            PollStatus::Pending(format!("  waiting for {awaited}; {status}{advice}"))
         })
     })
     .await;
@@ -252,8 +250,14 @@ fn describe_overlap(rotation: &v1::Rotation) -> String {
     let v1::Rotation { credential: name, from_version: old, to_version: new, .. } = rotation;
     let deadline = format_utc(Time(rotation.drain_until_ms));
     let mut sentence = format!(
-        "`{name}` now uses version {new}, and version {old} keeps working during the overlap, whose deadline is {deadline}."
+        "`{name}` now uses version {new}, and Revolve keeps version {old} during the overlap, whose deadline is {deadline}."
     );
+    if waits_for_store_readers(rotation) {
+        sentence.push_str(
+            " No consumer stands for the readers of its stores, so they get the full overlap. To shorten it, set the \
+             schedule's `overlapMin` to the time that they need.",
+        );
+    }
     let unnamed = consumers_with_unnamed_replicas(rotation).join(", ");
     if !unnamed.is_empty() {
         sentence = format!(
@@ -269,6 +273,10 @@ fn describe_overlap(rotation: &v1::Rotation) -> String {
         "{sentence} These instances are disconnected and may still use it: {lost}. If they are gone, run \
          `revolve consumer forget NAME --reason REASON`."
     )
+}
+
+fn waits_for_store_readers(rotation: &v1::Rotation) -> bool {
+    rotation.waits.iter().any(|wait| wait.code == WaitCode::OverlapForStoreReaders.as_str())
 }
 
 /// The disconnected instances for which the overlap runs its full length.
@@ -312,6 +320,7 @@ async fn is_overlap_long(client: &Client, rotation: &v1::Rotation) -> Result<boo
             schedule.policy.as_ref().map(|policy| policy.overlap_min_ms)
         });
     Ok(!has_required_consumer
+        || waits_for_store_readers(rotation)
         || !lost_instances(rotation).is_empty()
         || !consumers_with_unnamed_replicas(rotation).is_empty()
         || !rotation.used_by.is_empty()

@@ -140,7 +140,7 @@ fn describe_old_version(state: &State, change: Change, name: &str) -> Option<Str
     Some(if state.is_held(&credential.name, current) {
         format!("Version {current} is on hold, and a rotation does not lift the hold.")
     } else if credential.strategy.has_overlap() {
-        format!("Version {current} keeps working during the overlap, while applications switch.")
+        format!("Revolve keeps version {current} during the overlap, while applications switch.")
     } else {
         format!(
             "Version {current} stops working when the new secret is set, so applications cannot log in until they have switched."

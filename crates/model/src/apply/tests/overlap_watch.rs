@@ -7,8 +7,8 @@ use super::machine::{
 use crate::{
     caps,
     command::{
-        AbortRotation, PutCredential, PutSchedule, PutStore, RaiseLevel, RecordLoginChecks, RetryRotation,
-        StoreCheckResult, TriggerSchedule,
+        AbortRotation, PutCredential, PutSchedule, PutStore, RaiseLevel, RecordLoginChecks, RecordSecretRead,
+        RetryRotation, StoreCheckResult, TriggerSchedule,
     },
     feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
@@ -39,6 +39,16 @@ fn in_overlap_of(
     action: OverlapEndAction,
     has_consumer: bool,
 ) -> (Machine, RotationId) {
+    let mut machine = with_store(overlap, Span(0), level, action);
+    if has_consumer {
+        machine.ok(consumer("edge", true));
+    }
+    let id = machine.trigger();
+    machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
+    (machine, id)
+}
+
+fn with_store(overlap: Span, overlap_min: Span, level: Level, action: OverlapEndAction) -> Machine {
     let mut machine = Machine::alternating();
     machine.ok(RaiseLevel { to: level });
     machine.ok(PutStore { name: name("kv"), kind: "vault".into(), params: [].into(), access: None });
@@ -46,13 +56,9 @@ fn in_overlap_of(
     machine.ok(PutCredential { stores, ..credential("orders-db", alternating()) });
     let mut nightly = schedule("nightly", "orders-db");
     (nightly.policy.on_overlap_end, nightly.policy.overlap_max) = (action, overlap);
+    nightly.settings.overlap_min = overlap_min;
     machine.ok(nightly);
-    if has_consumer {
-        machine.ok(consumer("edge", true));
-    }
-    let id = machine.trigger();
-    machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
-    (machine, id)
+    machine
 }
 
 fn in_use() -> StepOutcome {
@@ -427,5 +433,39 @@ fn the_failure_of_a_store_is_not_attributed_to_the_target() {
             machine.state.findings_of_kinds(kinds, &Default::default(), machine.now, &Default::default());
         assert!(found[0].cause.ends_with(place), "{found:?}");
         assert!(found[0].alert_group.as_ref().unwrap().starts_with(group), "{found:?}");
+    }
+}
+
+#[test]
+fn a_consumer_that_reads_from_revolve_does_not_stand_for_the_readers_of_a_store() {
+    let (minimum, second) = (Span::minutes(10), Span::seconds(1));
+    for (level, reads, overlap_min, expected) in [
+        (Level::FIFTH, true, Span(0), Span(0)),
+        (Level::SIXTH, false, Span(0), Span(0)),
+        (Level::SIXTH, true, Span(0), OVERLAP),
+        (Level::SIXTH, true, minimum, minimum),
+    ] {
+        let mut machine = with_store(OVERLAP, overlap_min, level, OverlapEndAction::Hold);
+        machine.ok(consumer("edge", true));
+        if reads {
+            let (credential, reader) = (name("orders-db"), Some(name("edge")));
+            machine.ok(RecordSecretRead { credential, version: 1, reader, address: String::new() });
+        }
+        let id = machine.trigger();
+        machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
+        // The readers get as long to switch back after an abort.
+        for is_aborted in [false, true] {
+            let case = format!("{level:?}, {reads}, {overlap_min}, {is_aborted}");
+            if is_aborted {
+                machine.ok(AbortRotation { id, reason: "it fails".into() });
+                machine.perform(id, &[Step::Rollback]);
+            }
+            acknowledge(&mut machine, id);
+            machine.wait(Span(expected.0.saturating_sub(second.0)));
+            assert_eq!(machine.rotation(id).is_acknowledged, expected == Span(0), "{case}");
+            assert_eq!(machine.stage(id), RotationStage::Drain, "{case}");
+        }
+        watch_for(&mut machine, id, Span::minutes(1), &idle());
+        assert_eq!(machine.stage(id), RotationStage::Retire, "{level:?}, {reads}, {overlap_min}");
     }
 }

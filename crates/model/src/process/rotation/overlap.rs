@@ -9,6 +9,8 @@
 //! - From level 6 on, it also runs its full length while [a lost instance](crate::feed::lost_instance) or
 //!   [an unnamed replica](crate::feed::unnamed_streams) may use the old version, unless that version is exposed. A
 //!   rotation that has no deadline, as of a key ring or a served certificate, waits for them for `overlapMax`.
+//! - From level 6 on, consumers that read from Revolve do not stand for the readers of a store. Those get the full
+//!   overlap, or the schedule's `overlapMin` if it has one.
 //! - If it expires with a consumer missing or the old version in use, the policy decides: retire, hold or abort.
 //! - `retire` becomes `hold` if the rollout has halted, or if the first use of the new version is still awaited.
 //! - `abort` becomes `hold` if the rotation was already aborted, or if the old version cannot be served.
@@ -27,7 +29,10 @@ use crate::{
             DeliveryCheck, Rotation, RotationCause, RotationEvent, RotationOrder, RotationStage, transition,
         },
     },
-    resource::schedule::{OverlapEndAction, RotationPolicy},
+    resource::{
+        credential::Credential,
+        schedule::{OverlapEndAction, RotationPolicy},
+    },
     state::Timer,
     time::{Span, Time},
 };
@@ -338,7 +343,7 @@ impl State {
                 && has_unseen_users())
     }
 
-    /// Whether the overlap runs its full length because no consumer is registered to acknowledge.
+    /// Whether the overlap runs its full length because some applications have no consumer that acknowledges for them.
     fn runs_full_overlap(&self, rotation: &Rotation) -> bool {
         let Some(credential) = self.credentials().get(&rotation.credential) else { return false };
         let is_ordinary_overlap = credential.strategy.has_overlap()
@@ -346,11 +351,32 @@ impl State {
             && !self.has_served_certificate(&credential.name);
         if !is_ordinary_overlap {
             false
+        } else if self.gives_store_readers_full_overlap(rotation) {
+            true
         } else if rotation.is_reverted() {
             self.may_use_aborted_version(credential, rotation)
         } else {
             self.required_consumers_of(rotation).next().is_none()
         }
+    }
+
+    /// Whether the overlap runs its full length only for the readers of a store, who may need any time to switch.
+    #[must_use]
+    pub fn gives_store_readers_full_overlap(&self, rotation: &Rotation) -> bool {
+        rotation.overlap_min == Span(0) && self.waits_for_store_readers(rotation)
+    }
+
+    /// Whether the credential has stores, and required consumers none of which stands for the readers of those stores.
+    pub(super) fn waits_for_store_readers(&self, rotation: &Rotation) -> bool {
+        if self.level() < Level::SIXTH || rotation.replaces_exposed_value() || rotation.ring.is_some() {
+            return false;
+        }
+        let has_stores = |it: &&Credential| !it.stores.is_empty() && it.strategy.has_overlap();
+        let Some(credential) = self.credentials().get(&rotation.credential).filter(has_stores) else {
+            return false;
+        };
+        !self.has_served_certificate(&credential.name)
+            && self.has_consumer_for_store_readers(credential) == Some(false)
     }
 
     /// Starts the next rotation of a credential. If the previous one is only waiting for its overlap to expire, the new

@@ -105,7 +105,7 @@ impl State {
     }
 
     /// Whether a gate or another reader may be using a version without having acknowledged it. If there are required
-    /// consumers, they are taken to be the only readers. Consumers that pass `is_accounted_for` are ignored.
+    /// consumers, only they are considered. Consumers that pass `is_accounted_for` are ignored.
     fn has_unseen_users(
         &self,
         credential: &Credential,
@@ -186,7 +186,10 @@ impl State {
         rotation.retiring.push(aborted);
         rotation.completed_stages =
             rotation.completed_stages.without(RotationStage::Rollback).with(RotationStage::Publish);
-        (rotation.overlap_min, rotation.switch) = (Span(0), None);
+        if !self.waits_for_store_readers(rotation) {
+            rotation.overlap_min = Span(0);
+        }
+        rotation.switch = None;
         (rotation.is_acknowledged, rotation.used_by, rotation.last_used) = (false, String::new(), None);
         self.reissue_certificates(rotation);
     }

@@ -73,6 +73,20 @@ impl State {
         all.chain(first_reader).filter(is_still_allowed).collect()
     }
 
+    /// Whether a required consumer has never read the credential from Revolve, and so is taken to stand for the readers
+    /// of its stores. `None` if no consumer is required.
+    #[must_use]
+    pub fn has_consumer_for_store_readers(&self, credential: &Credential) -> Option<bool> {
+        let readers = self.readers_of(credential);
+        self.consumers()
+            .values()
+            .filter(|it| {
+                it.required && it.subscription.covers_credential(&credential.name, &credential.target)
+            })
+            .map(|it| !readers.contains(&it.name))
+            .max()
+    }
+
     /// The credentials that some consumer has read.
     pub(crate) fn credentials_with_readers(&self) -> impl Iterator<Item = &Credential> {
         let with_first_reader =

@@ -114,8 +114,8 @@ pub(crate) async fn check(call: &ApiCall, request: v1::CheckRequest) -> Result<v
     Ok(v1::CheckResponse { obstacles: wire_issues, places: places.iter().map(place_to_wire).collect() })
 }
 
-/// Warns if only the acknowledgements of consumers decide when the readers of a store lose the old login. Revolve cannot
-/// tell whether those consumers stand for all readers.
+/// Warns if a consumer's acknowledgement decides when the readers of a store lose the old login. Revolve cannot tell
+/// whether that consumer stands for all of them.
 pub(super) fn store_readers_notice(state: &State, credential: &Credential) -> Option<PreflightIssue> {
     let (name, target) = (&credential.name, state.targets().get(&credential.target)?);
     if credential.stores.is_empty() || target.profile().has_key_ring || target.profile().is_certificate {
@@ -132,11 +132,11 @@ pub(super) fn store_readers_notice(state: &State, credential: &Credential) -> Op
     if shows_use || has_minimum {
         return None;
     }
-    let mut required = state.consumers().values().filter(|consumer| consumer.required);
-    required.any(|consumer| consumer.subscription.covers_credential(name, &credential.target)).then(|| {
+    state.has_consumer_for_store_readers(credential)?.then(|| {
         PreflightIssue::notice(format!(
-            "the old login of `{name}` ends once its required consumers have switched, and the target may not show who \
-             else uses it: if other applications read its stores, set the schedule's `overlapMin` to the time they need"
+            "a required consumer that does not read `{name}` from Revolve stands for all readers of its stores, and the \
+             target may not show who else uses the old login: if other applications read its stores, set the schedule's \
+             `overlapMin` to the time they need"
         ))
     })
 }
