@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from application import Service
-from proxy import problem
+from proxy import Response, problem
 from servers import BLOCKED_ORDER, TIMEOUT_S, eventually
 
 
@@ -143,6 +143,12 @@ def test_a_login_that_a_restore_has_lost_stays_while_the_cluster_withholds_its_o
     eventually(lambda: len(app.proxy.requests) > requests)
     app.proxy.handle, app.proxy.down = act_as_restored, set()
     eventually(lambda: snapshots)
+    reads.clear()
+    eventually(lambda: len(reads) > 1)
+    assert service.query() == user
+
+    # Without a problem document, the response is a proxy's and says nothing about the login.
+    refusal = Response(404)
     reads.clear()
     eventually(lambda: len(reads) > 1)
     assert service.query() == user
