@@ -226,7 +226,7 @@ fn overlap_wait(code: WaitCode, text: &str, facts: &StateFacts<'_>) -> v1::Rotat
     if !names.is_empty() {
         let consumers = names.join(", ");
         parts.push(format!(
-            "(several replicas of {consumers} send no instance name: give each replica a name)"
+            "(not all replicas of {consumers} send an instance name: give each replica a name)"
         ));
     }
     v1::RotationWait { names, instances, ..new_wait(code, &parts.join(" ")) }

@@ -261,7 +261,7 @@ fn describe_overlap(rotation: &v1::Rotation) -> String {
     let unnamed = consumers_with_unnamed_replicas(rotation).join(", ");
     if !unnamed.is_empty() {
         sentence = format!(
-            "{sentence} Several replicas of {unnamed} send no instance name, so Revolve cannot determine when all have \
+            "{sentence} Not all replicas of {unnamed} send an instance name, so Revolve cannot determine when all have \
              switched. Give each replica a name."
         );
     }
