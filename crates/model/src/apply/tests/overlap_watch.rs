@@ -444,6 +444,7 @@ fn a_consumer_that_reads_from_revolve_does_not_stand_for_the_readers_of_a_store(
         (Level::SIXTH, false, Span(0), Span(0)),
         (Level::SIXTH, true, Span(0), OVERLAP),
         (Level::SIXTH, true, minimum, minimum),
+        (Level::SIXTH, false, minimum, minimum),
     ] {
         let mut machine = with_store(OVERLAP, overlap_min, level, OverlapEndAction::Hold);
         machine.ok(consumer("edge", true));

@@ -29,10 +29,7 @@ use crate::{
             DeliveryCheck, Rotation, RotationCause, RotationEvent, RotationOrder, RotationStage, transition,
         },
     },
-    resource::{
-        credential::Credential,
-        schedule::{OverlapEndAction, RotationPolicy},
-    },
+    resource::schedule::{OverlapEndAction, RotationPolicy},
     state::Timer,
     time::{Span, Time},
 };
@@ -363,20 +360,20 @@ impl State {
     /// Whether the overlap runs its full length only for the readers of a store, who may need any time to switch.
     #[must_use]
     pub fn gives_store_readers_full_overlap(&self, rotation: &Rotation) -> bool {
-        rotation.overlap_min == Span(0) && self.waits_for_store_readers(rotation)
+        let credential = self.credentials().get(&rotation.credential);
+        rotation.overlap_min == Span(0)
+            && self.protects_store_readers(rotation)
+            && credential.and_then(|it| self.has_consumer_for_store_readers(it)) == Some(false)
     }
 
-    /// Whether the credential has stores, and required consumers none of which stands for the readers of those stores.
-    pub(super) fn waits_for_store_readers(&self, rotation: &Rotation) -> bool {
+    /// Whether the credential has stores whose readers are given time to switch.
+    pub(super) fn protects_store_readers(&self, rotation: &Rotation) -> bool {
         if self.level() < Level::SIXTH || rotation.replaces_exposed_value() || rotation.ring.is_some() {
             return false;
         }
-        let has_stores = |it: &&Credential| !it.stores.is_empty() && it.strategy.has_overlap();
-        let Some(credential) = self.credentials().get(&rotation.credential).filter(has_stores) else {
-            return false;
-        };
-        !self.has_served_certificate(&credential.name)
-            && self.has_consumer_for_store_readers(credential) == Some(false)
+        self.credentials().get(&rotation.credential).is_some_and(|it| {
+            !it.stores.is_empty() && it.strategy.has_overlap() && !self.has_served_certificate(&it.name)
+        })
     }
 
     /// Starts the next rotation of a credential. If the previous one is only waiting for its overlap to expire, the new

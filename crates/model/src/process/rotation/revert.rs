@@ -186,7 +186,7 @@ impl State {
         rotation.retiring.push(aborted);
         rotation.completed_stages =
             rotation.completed_stages.without(RotationStage::Rollback).with(RotationStage::Publish);
-        if !self.waits_for_store_readers(rotation) {
+        if !self.protects_store_readers(rotation) {
             rotation.overlap_min = Span(0);
         }
         rotation.switch = None;
