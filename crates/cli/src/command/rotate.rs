@@ -254,7 +254,7 @@ fn describe_overlap(rotation: &v1::Rotation) -> String {
     );
     if waits_for_store_readers(rotation) {
         sentence.push_str(
-            " No consumer stands for the readers of its stores, so they get the full overlap. To shorten it, set the \
+            " No consumer represents the readers of its stores, so they get the full overlap. To shorten it, set the \
              schedule's `overlapMin` to the time that they need.",
         );
     }
@@ -262,7 +262,7 @@ fn describe_overlap(rotation: &v1::Rotation) -> String {
     if !unnamed.is_empty() {
         sentence = format!(
             "{sentence} Not all replicas of {unnamed} send an instance name, so Revolve cannot determine when all have \
-             switched. Give each replica a name."
+             switched. Give each replica a name; for `revolve exec`, add `--consumer`."
         );
     }
     let lost = lost_instances(rotation).join(", ");
@@ -436,7 +436,7 @@ fn describe_old_login_use(rotation: &v1::Rotation, is_new_login_seen: Option<boo
         "Make sure that this client reads the login that Revolve delivers"
     };
     format!(
-        "`{name}` has version {new}, and version {old} keeps working: {seen}. {advice}; the rotation then continues. \
+        "`{name}` has version {new}, and Revolve keeps version {old}: {seen}. {advice}; the rotation then continues. \
          Or lock the client out with `revolve revoke {name}@{old} --reason-code superseded`, or go back with \
          `revolve rotation abort {id} --reason REASON`."
     )

@@ -238,7 +238,7 @@ async fn report_abort(app: &App, client: &Client, id: &str, before: v1::Rotation
         if rotation.stage == "drain" && rotation.phase == 0 {
             let aborted = format!("{}@{}", rotation.credential, rotation.from_version);
             app.output.print_note(&format!(
-                "`{aborted}` keeps working while applications switch back, which can take the full overlap; to revoke \
+                "Revolve keeps `{aborted}` while applications switch back, which can take the full overlap; to revoke \
                  it now, run `revolve revoke {aborted} --reason-code superseded`"
             ));
         }

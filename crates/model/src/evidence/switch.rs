@@ -82,7 +82,7 @@ impl State {
             " No client has been seen with the old login either, but short sessions, such as a cron job's, can be missed."
         };
         Some(format!(
-            "no application has been seen with the new login of `{name}`, so the old login keeps working.{old_use} \
+            "no application has been seen with the new login of `{name}`, so Revolve keeps the old login.{old_use} \
              Send the application some requests, or run it with a `--check`. If you know that it reads the login that \
              Revolve delivers, finish with `revolve revoke {name}@{old} --reason-code superseded`, and turn off the \
              schedule's `policy.requireUse` so that later rotations do not wait. To go back, run \

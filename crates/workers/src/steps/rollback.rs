@@ -82,7 +82,7 @@ pub(super) async fn rollback(
     {
         let (previous, aborted) = (version.number, candidate.number);
         notes.push(format!(
-            "version {previous} logs in; version {aborted} keeps working until its users have switched back"
+            "version {previous} logs in; version {aborted} is kept until its users have switched back"
         ));
         return Ok(done(join_notes(notes)));
     }

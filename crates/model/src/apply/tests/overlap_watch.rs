@@ -437,7 +437,7 @@ fn the_failure_of_a_store_is_not_attributed_to_the_target() {
 }
 
 #[test]
-fn a_consumer_that_reads_from_revolve_does_not_stand_for_the_readers_of_a_store() {
+fn a_consumer_that_reads_from_revolve_does_not_represent_the_readers_of_a_store() {
     let (minimum, second) = (Span::minutes(10), Span::seconds(1));
     for (level, reads, overlap_min, expected) in [
         (Level::FIFTH, true, Span(0), Span(0)),

@@ -9,7 +9,7 @@
 //! - From level 6 on, it also runs its full length while [a lost instance](crate::feed::lost_instance) or
 //!   [an unnamed replica](crate::feed::unnamed_streams) may use the old version, unless that version is exposed. A
 //!   rotation that has no deadline, as of a key ring or a served certificate, waits for them for `overlapMax`.
-//! - From level 6 on, consumers that read from Revolve do not stand for the readers of a store. Those get the full
+//! - From level 6 on, consumers that read from Revolve do not represent the readers of a store. Those get the full
 //!   overlap, or the schedule's `overlapMin` if it has one.
 //! - If it expires with a consumer missing or the old version in use, the policy decides: retire, hold or abort.
 //! - `retire` becomes `hold` if the rollout has halted, or if the first use of the new version is still awaited.
@@ -29,7 +29,10 @@ use crate::{
             DeliveryCheck, Rotation, RotationCause, RotationEvent, RotationOrder, RotationStage, transition,
         },
     },
-    resource::schedule::{OverlapEndAction, RotationPolicy},
+    resource::{
+        credential::Credential,
+        schedule::{OverlapEndAction, RotationPolicy},
+    },
     state::Timer,
     time::{Span, Time},
 };
@@ -343,10 +346,7 @@ impl State {
     /// Whether the overlap runs its full length because some applications have no consumer that acknowledges for them.
     fn runs_full_overlap(&self, rotation: &Rotation) -> bool {
         let Some(credential) = self.credentials().get(&rotation.credential) else { return false };
-        let is_ordinary_overlap = credential.strategy.has_overlap()
-            && rotation.ring.is_none()
-            && !self.has_served_certificate(&credential.name);
-        if !is_ordinary_overlap {
+        if !self.has_plain_overlap(credential, rotation) {
             false
         } else if self.gives_store_readers_full_overlap(rotation) {
             true
@@ -368,12 +368,18 @@ impl State {
 
     /// Whether the credential has stores whose readers are given time to switch.
     pub(super) fn protects_store_readers(&self, rotation: &Rotation) -> bool {
-        if self.level() < Level::SIXTH || rotation.replaces_exposed_value() || rotation.ring.is_some() {
+        if self.level() < Level::SIXTH || rotation.replaces_exposed_value() {
             return false;
         }
-        self.credentials().get(&rotation.credential).is_some_and(|it| {
-            !it.stores.is_empty() && it.strategy.has_overlap() && !self.has_served_certificate(&it.name)
-        })
+        let credential = self.credentials().get(&rotation.credential);
+        credential.is_some_and(|it| !it.stores.is_empty() && self.has_plain_overlap(it, rotation))
+    }
+
+    /// Whether both versions work until a deadline. Key rings and served certificates have their own rules.
+    fn has_plain_overlap(&self, credential: &Credential, rotation: &Rotation) -> bool {
+        credential.strategy.has_overlap()
+            && rotation.ring.is_none()
+            && !self.has_served_certificate(&credential.name)
     }
 
     /// Starts the next rotation of a credential. If the previous one is only waiting for its overlap to expire, the new

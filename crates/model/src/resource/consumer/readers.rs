@@ -73,7 +73,7 @@ impl State {
         all.chain(first_reader).filter(is_still_allowed).collect()
     }
 
-    /// Whether a required consumer has never read the credential from Revolve, and so is taken to stand for the readers
+    /// Whether a required consumer has never read the credential from Revolve, and so is taken to represent the readers
     /// of its stores. `None` if no consumer is required.
     #[must_use]
     pub fn has_consumer_for_store_readers(&self, credential: &Credential) -> Option<bool> {

@@ -114,8 +114,8 @@ pub(crate) async fn check(call: &ApiCall, request: v1::CheckRequest) -> Result<v
     Ok(v1::CheckResponse { obstacles: wire_issues, places: places.iter().map(place_to_wire).collect() })
 }
 
-/// Warns if a consumer's acknowledgement decides when the readers of a store lose the old login. Revolve cannot tell
-/// whether that consumer stands for all of them.
+/// Warns if a consumer's acknowledgement decides when the readers of a store lose the old login. Revolve cannot
+/// determine whether that consumer represents all of them.
 pub(super) fn store_readers_notice(state: &State, credential: &Credential) -> Option<PreflightIssue> {
     let (name, target) = (&credential.name, state.targets().get(&credential.target)?);
     if credential.stores.is_empty() || target.profile().has_key_ring || target.profile().is_certificate {
@@ -134,7 +134,7 @@ pub(super) fn store_readers_notice(state: &State, credential: &Credential) -> Op
     }
     state.has_consumer_for_store_readers(credential)?.then(|| {
         PreflightIssue::notice(format!(
-            "a required consumer that does not read `{name}` from Revolve stands for all readers of its stores, and the \
+            "a required consumer that does not read `{name}` from Revolve represents all readers of its stores, and the \
              target may not show who else uses the old login: if other applications read its stores, set the schedule's \
              `overlapMin` to the time they need"
         ))
