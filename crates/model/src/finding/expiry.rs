@@ -57,17 +57,19 @@ impl<'a> FindingSearch<'a> {
             let (tokens, certificates) = &*access;
             let tokens = tokens.get(&TokenPurpose::Consumer(&consumer.name)).into_iter().flatten();
             let token = tokens.max_by_key(|token| token.expires.unwrap_or(Time::MAX));
-            let passed = |expiry: Option<Time>| expiry.filter(|expiry| *expiry <= self.now);
+            let passed = |expiry: Option<Time>, now: Time| expiry.filter(|expiry| *expiry <= now);
             let certificate = certificates.get(consumer.name.as_str());
-            if let Some((token, expiry)) = token.and_then(|token| Some((token, passed(token.expires)?))) {
+            if let Some((token, expiry)) =
+                token.and_then(|token| Some((token, passed(token.expires, self.now)?)))
+            {
                 let expiry = self.describe_expiry(expiry);
                 finding.text = format!(
                     "The last token of consumer `{}` (`{}`) {expiry}, so it needs a new one. {}",
                     consumer.name, token.name, finding.text
                 );
                 finding.next_step = reissue_command(token);
-            } else if let Some(expiry) = certificate.and_then(|certificate| passed(certificate.expires)) {
-                let expiry = self.describe_expiry(expiry);
+            } else if let Some(expiry) = certificate.and_then(|it| passed(it.expires, self.clock)) {
+                let expiry = self.at_real_time().describe_expiry(expiry);
                 finding.text = format!(
                     "The client certificate of consumer `{}` {expiry}, so it needs a new one. {}",
                     consumer.name, finding.text

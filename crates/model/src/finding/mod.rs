@@ -173,10 +173,10 @@ impl State {
         &self,
         kinds: impl IntoIterator<Item = Kind>,
         selector: &ResourceSelector,
-        now: Time,
+        clock: Time,
         unreachable_nodes: &BTreeMap<NodeId, Time>,
     ) -> Vec<Finding> {
-        let (clock, now) = (now, now.max(self.now()));
+        let now = clock.max(self.now());
         let search = derive::FindingSearch { state: self, selector, now, clock, unreachable_nodes };
         let mut findings: Vec<_> = kinds.into_iter().flat_map(|kind| search.findings_of_kind(kind)).collect();
         search.soften_after_upgrade(&mut findings);
