@@ -133,13 +133,12 @@ final class Follower {
     }
 
     private void pauseOrThrow(RevolveException error) throws InterruptedException {
-        boolean isTransient =
-                switch (error.code()) {
-                    // A certificate and its key may be replaced one after the other.
-                    case "tls" -> ++tlsFailures <= MAX_TLS_FAILURES;
-                    case "gap", "interrupted", "invalid_name", "invalid_place", "plaintext" -> false;
-                    default -> error.isTransient();
-                };
+        boolean isTransient = switch (error.code()) {
+            // A certificate and its key may be replaced one after the other.
+            case "tls" -> ++tlsFailures <= MAX_TLS_FAILURES;
+            case "gap", "interrupted", "invalid_name", "invalid_place", "plaintext" -> false;
+            default -> error.isTransient();
+        };
         if (!isTransient) {
             throw error;
         }

@@ -23,8 +23,7 @@ import org.junit.jupiter.api.Timeout;
 @Timeout(60)
 class RevolveDataSourceTest {
     /** Serves as a secret, a snapshot and a page of the feed. */
-    private static final String RESPONSE =
-            """
+    private static final String RESPONSE = """
             {"version": 2, "connection": {}, "revision": 2, "versions": [], "upTo": 2, "events": [
               {"revision": 1, "previousRevision": 0, "kind": "credential-rotated", "credential": "db", "version": 2},
               {"revision": 2, "previousRevision": 1, "kind": "credential-revoked", "credential": "db", "version": 1}]}

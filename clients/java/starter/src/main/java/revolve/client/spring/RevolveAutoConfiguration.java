@@ -2,23 +2,28 @@ package revolve.client.spring;
 
 import com.zaxxer.hikari.HikariConfig;
 import java.nio.file.Path;
+import java.util.Optional;
 import javax.sql.DataSource;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnProperty;
-import org.springframework.boot.autoconfigure.jdbc.DataSourceAutoConfiguration;
 import org.springframework.boot.context.properties.EnableConfigurationProperties;
-import org.springframework.boot.context.properties.PropertyMapper;
 import org.springframework.boot.context.properties.bind.Bindable;
 import org.springframework.boot.context.properties.bind.Binder;
 import org.springframework.context.annotation.Bean;
 import org.springframework.core.env.Environment;
+import org.springframework.util.StringUtils;
 import revolve.client.ClientOptions;
 import revolve.client.RevolveClient;
 import revolve.client.RevolveDataSource;
 
 /** Replaces Spring Boot's data source with one that follows {@code revolve.credential}. */
-@AutoConfiguration(before = DataSourceAutoConfiguration.class)
+// Spring Boot 4 and Spring Boot 3 have that configuration in different packages.
+@AutoConfiguration(
+        beforeName = {
+            "org.springframework.boot.jdbc.autoconfigure.DataSourceAutoConfiguration",
+            "org.springframework.boot.autoconfigure.jdbc.DataSourceAutoConfiguration"
+        })
 @ConditionalOnProperty("revolve.credential")
 @EnableConfigurationProperties(RevolveProperties.class)
 public class RevolveAutoConfiguration {
@@ -26,13 +31,12 @@ public class RevolveAutoConfiguration {
     @ConditionalOnMissingBean
     RevolveClient revolveClient(RevolveProperties properties) {
         var options = new ClientOptions();
-        var map = PropertyMapper.get().alwaysApplyingWhenNonNull();
-        map.from(properties.addr()).as(nodes -> String.join(",", nodes)).to(options::addr);
-        map.from(properties.tokenFile()).whenHasText().as(Path::of).to(options::tokenFile);
-        map.from(properties.cacert()).whenHasText().as(Path::of).to(options::cacert);
-        map.from(properties.clientCert()).whenHasText().as(Path::of).to(options::clientCert);
-        map.from(properties.clientKey()).whenHasText().as(Path::of).to(options::clientKey);
-        map.from(properties.timeout()).to(options::timeout);
+        Optional.ofNullable(properties.addr()).ifPresent(nodes -> options.addr(String.join(",", nodes)));
+        path(properties.tokenFile()).ifPresent(options::tokenFile);
+        path(properties.cacert()).ifPresent(options::cacert);
+        path(properties.clientCert()).ifPresent(options::clientCert);
+        path(properties.clientKey()).ifPresent(options::clientKey);
+        Optional.ofNullable(properties.timeout()).ifPresent(options::timeout);
         return new RevolveClient(options);
     }
 
@@ -46,5 +50,9 @@ public class RevolveAutoConfiguration {
         binder.bind("spring.datasource.driver-class-name", String.class).ifBound(config::setDriverClassName);
         binder.bind("spring.datasource.hikari", Bindable.ofInstance(config));
         return new RevolveDataSource(client, properties.credential(), properties.instance(), config);
+    }
+
+    private static Optional<Path> path(String text) {
+        return Optional.ofNullable(text).filter(StringUtils::hasText).map(Path::of);
     }
 }
