@@ -1,3 +1,3 @@
 module revolve.invalid/client
 
-go 1.24
+go 1.27

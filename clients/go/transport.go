@@ -116,8 +116,7 @@ func (c *Client) newHTTPRequest(ctx context.Context, server, token string, reque
 
 // connectionError classifies a failure by whether the node may have carried out the request.
 func connectionError(server string, err error, wasConnected bool) *Error {
-	var withURL *url.Error
-	if errors.As(err, &withURL) {
+	if withURL, ok := errors.AsType[*url.Error](err); ok {
 		err = withURL.Err
 	}
 	message := fmt.Sprintf("`%s`: %v", server, err)

@@ -199,15 +199,13 @@ func TestAFullPoolSwitchesWithoutAnErrorAndThenDrainsWhileIdle(t *testing.T) {
 	db.SetMaxIdleConns(8)
 	var workers sync.WaitGroup
 	for range 16 {
-		workers.Add(1)
-		go func() {
-			defer workers.Done()
+		workers.Go(func() {
 			for node.acknowledged.Load() == 0 && !t.Failed() {
 				if err := db.Ping(); err != nil {
 					t.Error(err)
 				}
 			}
-		}()
+		})
 	}
 	node.publish(KindCredentialRotated, 2)
 	workers.Wait()

@@ -1,6 +1,6 @@
 module revolve.invalid/staticcheck
 
-go 1.26.0
+go 1.27
 
 tool honnef.co/go/tools/cmd/staticcheck
 
