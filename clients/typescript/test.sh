@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Lints and packs the client, then tests the installed package. The argument is the `revolve` binary for the test
-# cluster, and defaults to the one on PATH. Needs Node 20 or newer.
+# cluster, and defaults to the one on PATH. Needs Node 26 or newer.
 set -euo pipefail
 export REVOLVE_BIN=${1:-revolve}
 cd "$(dirname "${BASH_SOURCE[0]}")"
