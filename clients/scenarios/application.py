@@ -156,6 +156,6 @@ class Service:
                 connection.request("GET", f"/orders/{order}")
                 response = connection.getresponse()
                 body = response.read().decode().strip()
-            except (ConnectionError, HTTPException):
+            except ConnectionError, HTTPException:
                 return None
         return body if response.status == 200 else None

@@ -92,7 +92,7 @@ class Proxy:
                     return None
                 response = upstream.getresponse()
                 document = json.loads(response.read() or "null")
-            except (ConnectionError, HTTPException):
+            except ConnectionError, HTTPException:
                 return None
         if document and document.get("password"):
             self.secrets.add(document["password"])

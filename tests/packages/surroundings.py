@@ -5,7 +5,6 @@ import re
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 from release import ROOT, PackError
 
@@ -13,8 +12,6 @@ WORK = Path(os.environ["REVOLVE_TEST_WORK"])
 PROGRAM = WORK / "revolve"
 DIST = WORK / "dist"
 WITHIN_S = 120
-
-T = TypeVar("T")
 
 
 def packed(pattern: str) -> Path:
@@ -27,13 +24,13 @@ def blocks(page: str, language: str) -> list[str]:
     return re.findall(rf"(?ms)^```{language}\n(.*?)^```", (ROOT / f"docs/operate/{page}.md").read_text())
 
 
-def eventually(check: Callable[[], T]) -> T:
+def eventually[T](check: Callable[[], T]) -> T:
     """Repeat `check` until its commands succeed and its assertions hold."""
     deadline = time.monotonic() + WITHIN_S
     while True:
         try:
             return check()
-        except (AssertionError, PackError):
+        except AssertionError, PackError:
             if time.monotonic() > deadline:
                 raise
             time.sleep(0.2)

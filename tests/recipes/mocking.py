@@ -9,10 +9,10 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeVar
 from urllib.parse import parse_qsl, unquote, urlsplit
 
-Json: TypeAlias = Any
+type Json = Any
 DAY = 86400
 # Mocks return short pages, so that a recipe finds its keys only by paging.
 PAGE_SIZE = 3

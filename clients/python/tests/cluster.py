@@ -1,7 +1,5 @@
 """A real cluster of three nodes on loopback."""
 
-from __future__ import annotations
-
 import os
 import random
 import shutil
@@ -10,18 +8,15 @@ import subprocess
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 from revolve_client import Client, RevolveError
-
-T = TypeVar("T")
 
 BINARY = os.environ.get("REVOLVE_BIN", "revolve")
 STARTUP_TIMEOUT = 60.0
 """How long the cluster may take to become ready, in seconds."""
 
 
-def eventually(check: Callable[[], T | None], timeout: float = STARTUP_TIMEOUT) -> T:
+def eventually[T](check: Callable[[], T | None], timeout: float = STARTUP_TIMEOUT) -> T:
     """Poll until `check` returns a truthy value, and return that value."""
     deadline = time.monotonic() + timeout
     while time.monotonic() < deadline:

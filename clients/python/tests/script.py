@@ -1,15 +1,11 @@
 """Scripted responses that replace a cluster in unit tests."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from revolve_client import RevolveError
 from revolve_client._steps import BlockingCall, Request, Response, Steps
-
-T = TypeVar("T")
 
 NODES = ["https://node-1:7800", "https://node-2:7800"]
 
@@ -21,7 +17,7 @@ class Script:
         self.requests: list[Request] = []
         self._responses = list(responses)
 
-    def run(self, steps: Steps[T]) -> T:
+    def run[T](self, steps: Steps[T]) -> T:
         step_result: object = None
         while True:
             try:

@@ -1,7 +1,5 @@
 """When a call is retried, and which error is raised if the retries fail."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

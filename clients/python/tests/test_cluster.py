@@ -1,7 +1,5 @@
 """Tests of the client against a real cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

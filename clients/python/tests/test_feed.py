@@ -1,7 +1,5 @@
 """How a subscription handles responses that a healthy cluster does not send."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests of key rings against a real cluster."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

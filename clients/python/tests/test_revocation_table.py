@@ -1,8 +1,6 @@
 """The same rules as those of the Rust client's `RevocationSet`."""
 
-from __future__ import annotations
-
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 from revolve_client import Event, Snapshot, Version
 from revolve_client._revocation_set import RevocationTable
@@ -12,7 +10,7 @@ def event(kind: str, version: int, reason_code: str | None = None) -> Event:
     return Event(
         revision=1,
         previous_revision=0,
-        at=datetime.now(timezone.utc),
+        at=datetime.now(UTC),
         kind=kind,
         credential="orders-db",
         version=version,

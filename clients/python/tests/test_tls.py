@@ -1,7 +1,5 @@
 """Tests against a node with mutual TLS, as `cluster init` configures it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

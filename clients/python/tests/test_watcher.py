@@ -1,11 +1,9 @@
 """Event orderings that the shared scenarios cannot produce with real servers."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -36,7 +34,7 @@ class Node:
         self.event: dict[str, Any] = {**position, "kind": f"credential-{kind}", "credential": "db", "version": version}
 
     def respond(self, request: httpx.Request) -> httpx.Response:
-        event = self.event | {"at": datetime.now(timezone.utc).isoformat(), "state": "active"}
+        event = self.event | {"at": datetime.now(UTC).isoformat(), "state": "active"}
         match request.url.path.split("/")[-1]:
             case "secret":
                 self.reads += 1

@@ -1,7 +1,5 @@
 """The asyncio client. It has the same methods as `Client`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -20,7 +18,7 @@ from ._update import Update
 from ._watcher import Watcher
 
 if TYPE_CHECKING:
-    from typing_extensions import Self, Unpack
+    from typing import Self, Unpack
 
 
 class AsyncClient:

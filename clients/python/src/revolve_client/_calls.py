@@ -1,12 +1,10 @@
 """The API calls as steps: their paths, request bodies and response types."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from http import HTTPStatus
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote
 
 from ._error import RevolveError
@@ -15,8 +13,6 @@ from ._steps import Document, Servers, Steps, call
 
 PAGE_ROWS = 500
 """Maximum number of rows per page."""
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, kw_only=True)

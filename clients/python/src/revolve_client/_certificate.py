@@ -1,7 +1,5 @@
 """The client certificate, which is renewed while the client follows the feed."""
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -1,14 +1,12 @@
 """Checkpoints: statements of the feed's latest revision, signed by the cluster."""
 
-from __future__ import annotations
-
 import base64
 import importlib.util
 import json
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any
 
 from ._error import RevolveError
@@ -65,7 +63,7 @@ class Checkpoints:
         if not _is_signed(key, signed.encode(), signature):
             raise _refused("its signature is wrong")
         claims = _decode_json(signed.partition(".")[2])
-        issued_at = datetime.fromtimestamp(claims["iat"], timezone.utc)
+        issued_at = datetime.fromtimestamp(claims["iat"], UTC)
         checkpoint = Checkpoint(claims["revision"], claims["hash"], issued_at)
         # A checkpoint dated in the future would be accepted for longer than `max_age`.
         if abs(time.time() - claims["iat"]) > self._max_age:
@@ -86,7 +84,7 @@ def _is_signed(key: bytes, signed: bytes, signature: str) -> bool:
 
     try:
         Ed25519PublicKey.from_public_bytes(key).verify(_decode(signature), signed)
-    except (InvalidSignature, ValueError):
+    except InvalidSignature, ValueError:
         return False
     return True
 

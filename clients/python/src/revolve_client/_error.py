@@ -1,7 +1,5 @@
 """The package's only exception type."""
 
-from __future__ import annotations
-
 import re
 
 MAX_REASON_BYTES = 1024

@@ -5,8 +5,6 @@ persists. If the events are no longer retained, or the consumer's subscription h
 update is acknowledged only after it is enforced, and pending acknowledgements are saved with the position.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os
@@ -24,7 +22,7 @@ from ._error import RevolveError, describe
 from ._key_ring import KEY_RING_HEADERS
 from ._place import Place
 from ._steps import TLS, Backoff, BlockingCall, Document, Request, Servers, Steps, send
-from ._update import Event, Snapshot, Update, parse_timestamp
+from ._update import Event, Snapshot, Update
 
 logger = logging.getLogger("revolve_client")
 
@@ -294,7 +292,7 @@ class Feed:
         self._gap_at = None
         self._caught_up = not response["events"]
         self._subscription = response.get("subscription")
-        self._check_freshness(parse_timestamp(response["at"]), response["upTo"])
+        self._check_freshness(datetime.fromisoformat(response["at"]), response["upTo"])
         self._fetched = max(self._fetched, response["upTo"])
 
     def _has_new_subscription(self, response: Document) -> bool:

@@ -1,7 +1,5 @@
 """The keys of a signing key or a trust bundle."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass, field
 from typing import Any

@@ -1,20 +1,17 @@
 """Connection options, from arguments or from the environment variables that the CLI also reads."""
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import ssl
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TypeAlias
 from urllib.parse import urlsplit
 
 from ._certificate import ClientCertificate
 from ._error import RevolveError
 
-StrPath: TypeAlias = "str | os.PathLike[str]"
+type StrPath = str | os.PathLike[str]
 
 DEFAULT_ADDRESS = "http://127.0.0.1:7800"
 

@@ -1,7 +1,5 @@
 """Storage for the feed position from which a subscription resumes after a restart."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Protocol

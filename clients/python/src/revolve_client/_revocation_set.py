@@ -1,7 +1,5 @@
 """An in-memory cache of revocations, so that requests can be checked without calling the cluster."""
 
-from __future__ import annotations
-
 import logging
 import os
 import threading
@@ -9,7 +7,7 @@ import time
 from contextlib import suppress
 from dataclasses import dataclass
 from types import TracebackType
-from typing import TYPE_CHECKING, Literal, TypeAlias
+from typing import TYPE_CHECKING, Literal
 
 from ._error import RevolveError
 from ._feed import POLL_SECONDS, Feed, FollowOptions, generate_instance_name
@@ -19,12 +17,12 @@ from ._transport import Transport
 from ._update import Event, Snapshot, Update
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
+    from typing import Self
 
 logger = logging.getLogger("revolve_client")
 
-Standing: TypeAlias = Literal["active", "tainted", "held", "revoked", "unknown"]
-WhenStale: TypeAlias = Literal["deny", "allow", "raise"]
+Standing = Literal["active", "tainted", "held", "revoked", "unknown"]
+type WhenStale = Literal["deny", "allow", "raise"]
 
 REFUSED_BACKOFF = (1.0, 60.0)
 """Minimum and maximum retry delay after a non-transient error, such as an expired token, in seconds."""

@@ -3,8 +3,6 @@
 A call is a generator of steps. It yields each request, and a transport sends it and passes the response back.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import time
@@ -12,7 +10,7 @@ from collections.abc import Callable, Generator, Mapping, Sequence
 from dataclasses import dataclass, field
 from email.utils import parsedate_to_datetime
 from http import HTTPStatus
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from ._error import RevolveError
 
@@ -61,9 +59,8 @@ class BlockingCall:
     function: Callable[[], object]
 
 
-T = TypeVar("T")
-Document: TypeAlias = dict[str, Any]
-Steps: TypeAlias = Generator["Request | BlockingCall", Any, T]
+type Document = dict[str, Any]
+type Steps[T] = Generator[Request | BlockingCall, Any, T]
 
 
 class Servers:
@@ -206,6 +203,6 @@ def _parse_problem(problem: Document, response: Response, server: str) -> Revolv
 def _parse_retry_after(header: str) -> float:
     try:
         seconds = float(header) if header.isdigit() else parsedate_to_datetime(header).timestamp() - time.time()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return 0.0
     return min(max(seconds, 0.0), MAX_RETRY_AFTER)

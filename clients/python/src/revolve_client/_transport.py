@@ -1,12 +1,10 @@
 """Runs steps over HTTP, either synchronously or in an event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import time
 from collections.abc import Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 import httpx
 
@@ -17,8 +15,6 @@ from ._steps import OUTCOME_UNKNOWN, REQUEST_TIMEOUT, TLS, UNREACHABLE, Blocking
 CONNECT_TIMEOUT = 3.0
 """Timeout for connecting to one server, in seconds."""
 
-T = TypeVar("T")
-
 
 class Transport:
     """Runs steps synchronously. It is safe to share between threads."""
@@ -28,7 +24,7 @@ class Transport:
         self._tls = options.tls()
         self._http = httpx.Client(**_connection(options, self._tls))
 
-    def run(self, steps: Steps[T]) -> T:
+    def run[T](self, steps: Steps[T]) -> T:
         """Run the steps and return their result."""
         step_result: object = None
         while True:
@@ -63,7 +59,7 @@ class AsyncTransport:
         self._tls = options.tls()
         self._http = httpx.AsyncClient(**_connection(options, self._tls))
 
-    async def run(self, steps: Steps[T]) -> T:
+    async def run[T](self, steps: Steps[T]) -> T:
         """Run the steps and return their result."""
         step_result: object = None
         while True:

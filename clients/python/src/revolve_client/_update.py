@@ -1,12 +1,10 @@
 """The updates in the feed: events, and snapshots that replace events which are no longer retained."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, TypeAlias
+from typing import Any
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -38,7 +36,7 @@ class Event:
         return cls(
             revision=document["revision"],
             previous_revision=document["previousRevision"],
-            at=parse_timestamp(document["at"]),
+            at=datetime.fromisoformat(document["at"]),
             kind=document["kind"],
             credential=document.get("credential"),
             version=document.get("version"),
@@ -46,7 +44,7 @@ class Event:
             target=document.get("target"),
             reason_code=document.get("reasonCode"),
             revocation=document.get("revocation"),
-            deadline=parse_timestamp(document["deadline"]) if document.get("deadline") else None,
+            deadline=datetime.fromisoformat(document["deadline"]) if document.get("deadline") else None,
         )
 
 
@@ -80,7 +78,7 @@ class Snapshot:
         return cls(revision=document["revision"], versions=tuple(versions))
 
 
-Update: TypeAlias = Event | Snapshot
+Update = Event | Snapshot
 
 
 def call_sync_handler(handler: Callable[[Update], object], update: Update) -> None:
@@ -90,8 +88,3 @@ def call_sync_handler(handler: Callable[[Update], object], update: Update) -> No
         result.close()
     if inspect.isawaitable(result):
         raise TypeError("the handler is asynchronous; use `AsyncClient.handle` or `Webhooks.answer_async`")
-
-
-def parse_timestamp(text: str) -> datetime:
-    """Parse an RFC 3339 timestamp. Python 3.10 does not accept the `Z` suffix."""
-    return datetime.fromisoformat(text.replace("Z", "+00:00"))

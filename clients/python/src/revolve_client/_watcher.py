@@ -1,7 +1,5 @@
 """Keeps logins current for connection pools."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import inspect
@@ -25,7 +23,7 @@ from ._transport import AsyncTransport, Transport
 from ._update import Snapshot, Update
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
+    from typing import Self
 
 NO_SECRET = "no_secret"  # noqa: S105
 MAX_RECEIPT_RANGES = 1024

@@ -1,7 +1,5 @@
 """Verifies the cluster's webhooks, which are signed according to Standard Webhooks 1.0."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import hmac

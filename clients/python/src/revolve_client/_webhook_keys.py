@@ -1,7 +1,5 @@
 """The public keys of webhooks that the cluster signs with Ed25519."""
 
-from __future__ import annotations
-
 import base64
 import importlib.util
 import logging
@@ -88,7 +86,7 @@ def _verifies(key: bytes, signed: bytes, signature: bytes) -> bool:
 
     try:
         Ed25519PublicKey.from_public_bytes(key).verify(signature, signed)
-    except (InvalidSignature, ValueError):
+    except InvalidSignature, ValueError:
         return False
     return True
 

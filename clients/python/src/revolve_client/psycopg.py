@@ -3,8 +3,6 @@
 # Options pass through to psycopg.
 # ruff: noqa: ANN401
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from collections.abc import Callable
@@ -92,7 +90,7 @@ class AsyncConnectionPool(psycopg_pool.AsyncConnectionPool[ACT]):
         if _has_static_arguments(self):
             watcher.set_login_check(self, credential, partial(check, [conninfo], self.kwargs or {}))
 
-    async def getconn(self, timeout: float | None = None) -> ACT:
+    async def getconn(self, timeout: float | None = None) -> ACT:  # noqa: ASYNC109 - psycopg's signature
         """Borrow a connection, or raise `no_secret` at once while there is no valid login."""
         self._watcher.secret(self._credential)
         return await super().getconn(timeout)

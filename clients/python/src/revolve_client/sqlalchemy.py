@@ -1,7 +1,5 @@
 """Makes a SQLAlchemy engine follow a credential. Needs `revolve-client[sqlalchemy]`."""
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from collections.abc import Awaitable
