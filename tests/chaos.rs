@@ -1,5 +1,5 @@
 //! The binary behind `cargo xtask chaos`. It runs a cluster under load and faults for a given time and reports the result.
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "this binary reports to the terminal")]
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "this binary reports to the terminal")]
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -27,7 +27,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests kill processes, and without an init process the orphans would remain as zombies.
       options: --init
     steps:
@@ -40,8 +40,8 @@ jobs:
           path: |
             /usr/local/cargo/registry
             target/debug
-          key: cargo-quick-rust-1.95-${{ hashFiles('Cargo.lock', 'Cargo.toml') }}
-          restore-keys: cargo-quick-rust-1.95-
+          key: cargo-quick-rust-1.100-${{ hashFiles('Cargo.lock', 'Cargo.toml') }}
+          restore-keys: cargo-quick-rust-1.100-
       - name: Create an unprivileged user
         run: |
           useradd --create-home tester
@@ -61,7 +61,7 @@ jobs:
     # Without a cache, this job also builds every earlier release.
     timeout-minutes: 180
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The dashboard's browser needs more shared memory than the default of 64 MB.
       options: --init --shm-size 2g
     steps:

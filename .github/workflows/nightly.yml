@@ -26,7 +26,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Some suites create network namespaces and run containers.
       options: --init --shm-size 2g --privileged
     steps:

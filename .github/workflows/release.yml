@@ -45,28 +45,15 @@ jobs:
     timeout-minutes: 360
     container:
       # The binary must run with the glibc of Debian 12.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Podman builds the container image.
       options: --init --privileged
     steps:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - uses: actions/setup-node@v6
-        with:
-          node-version: 22
-          package-manager-cache: false
-      # It installs Go.
-      - uses: mamba-org/setup-micromamba@v3
-        with:
-          micromamba-binary-path: /usr/local/bin/micromamba
-          init-shell: none
-          generate-run-shell: false
-      - name: Prepare git and Python
-        run: |
-          git config --system --add safe.directory "$GITHUB_WORKSPACE"
-          apt-get update -qq
-          apt-get install -y -qq --no-install-recommends python3-venv
+      - uses: ./.github/actions/languages
+      - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: cargo xtask package --out "$GITHUB_WORKSPACE/target/dist/release"
       - uses: actions/upload-artifact@v6
         with:

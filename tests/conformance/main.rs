@@ -2,8 +2,6 @@
 //!
 //! A test belongs to the suite that its top-level module is named after, unless it is in a nested module `suite_NAME`.
 //! `cargo xtask test --list` describes the suites.
-#![expect(clippy::print_stdout, reason = "each check's report is shown when a test fails")]
-#![expect(clippy::unwrap_used, reason = "test helpers may panic, like the tests themselves")]
 
 mod aws;
 mod checks;

@@ -1,7 +1,6 @@
 //! Every kind of secret goes through a rotation, an abort at each stage and a revocation, during each mishap.
 //!
 //! Real clients judge whether the applications have a working value. Revolve's own status only says when to look.
-#![expect(clippy::print_stderr, reason = "a failed test shows which operation it had reached")]
 
 mod api_key;
 mod certificate;

@@ -1,6 +1,5 @@
 //! Tests in one process that need the full build, mostly because they go through every kind of target and store. They are
 //! here so that the other tests of their crates are compiled only once, in the slim build.
-#![expect(clippy::unwrap_used, reason = "test helpers may unwrap, like the tests themselves")]
 
 mod forms;
 mod linear;

@@ -1,8 +1,6 @@
 //! Explores the restart budget exhaustively. The cluster's rule and the agent's decision are the real functions. The
 //! applications, the network and the stages of a rotation are modelled in `world`.
 
-#![expect(clippy::print_stdout, reason = "`--nocapture` shows the number of states")]
-
 mod world;
 
 use model::mutations::{Mutation, activate};

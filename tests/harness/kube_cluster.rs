@@ -105,7 +105,7 @@ impl KubeCluster {
 }
 
 impl Drop for KubeCluster {
-    #[expect(clippy::print_stderr, reason = "the test harness captures it and shows it with the failure")]
+    #[allow(clippy::print_stderr, reason = "the test harness captures it and shows it with the failure")]
     fn drop(&mut self) {
         let has_failed = std::thread::panicking();
         if has_failed && self.is_ready() {

@@ -42,10 +42,10 @@ pub mod redis;
 pub mod samba;
 pub mod siem;
 pub mod slapd;
-#[expect(clippy::unwrap_used, reason = "a failure here is a failure of the test")]
+#[allow(clippy::unwrap_used, reason = "a failure here is a failure of the test")]
 pub mod stage;
 pub mod surroundings;
-#[expect(clippy::unwrap_used, reason = "a failure here is a failure of the test")]
+#[allow(clippy::unwrap_used, reason = "a failure here is a failure of the test")]
 pub mod sweep;
 pub mod tinyproxy;
 pub mod tls_front;

@@ -152,7 +152,7 @@ impl Child {
 }
 
 impl Drop for Child {
-    #[expect(clippy::print_stderr, reason = "the test harness captures it and shows it with the failure")]
+    #[allow(clippy::print_stderr, reason = "the test harness captures it and shows it with the failure")]
     fn drop(&mut self) {
         if self.exit_status().is_none() {
             self.kill();

@@ -278,7 +278,7 @@ async fn write_last(caller: &mut Caller, history: &mut Vec<Operation>) -> Operat
 }
 
 fn try_decrement(left: &AtomicUsize) -> bool {
-    left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok()
+    left.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok()
 }
 
 fn may_take_effect(operation: &Operation) -> bool {

@@ -2,7 +2,7 @@
 //! the connection, and once by refusing the permission. No claim may be false, no working login may be lost, and each
 //! operation must finish once the fault is gone.
 
-#![expect(clippy::print_stdout, reason = "the progress is shown when a test fails")]
+#![allow(clippy::print_stdout, reason = "the progress is shown when a test fails")]
 
 mod calls;
 mod observations;

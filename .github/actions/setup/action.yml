@@ -9,20 +9,16 @@ inputs:
 runs:
   using: composite
   steps:
-    - name: Install the linters and Python's venv module
+    - name: Install the linters and zstd
       shell: bash
       run: |
         # The checkout belongs to the runner's user, and the build and the upgrade suite call git as root.
         git config --system --add safe.directory "$GITHUB_WORKSPACE"
         rustup component add clippy rustfmt
         apt-get update -qq
-        apt-get install -y -qq --no-install-recommends python3-venv zstd
+        apt-get install -y -qq --no-install-recommends zstd
 
-    # Debian 12 has Node 18, and the TypeScript client needs 20 or newer.
-    - uses: actions/setup-node@v6
-      with:
-        node-version: 22
-        package-manager-cache: false
+    - uses: ./.github/actions/languages
 
     - uses: mamba-org/setup-micromamba@v3
       with:
@@ -38,8 +34,8 @@ runs:
           /usr/local/cargo/registry
           ~/.cache/revolve-ci
           target/debug
-        key: cargo-${{ inputs.cache-name }}-rust-1.95-${{ hashFiles('Cargo.lock', 'Cargo.toml') }}
-        restore-keys: cargo-${{ inputs.cache-name }}-rust-1.95-
+        key: cargo-${{ inputs.cache-name }}-rust-1.100-${{ hashFiles('Cargo.lock', 'Cargo.toml') }}
+        restore-keys: cargo-${{ inputs.cache-name }}-rust-1.100-
 
     - name: Cache the Go builds
       uses: actions/cache@v5

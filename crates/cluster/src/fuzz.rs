@@ -169,7 +169,7 @@ mod tests {
         let acked = AckedPosition { node: 1, term: 3, last: Some((3, 50)) };
         let positions = BTreeMap::from([(Uuid::from_u128(1), acked), (Uuid::from_u128(2), acked)]);
         let mark = [3_u64, 3, 51].into_iter().flat_map(u64::to_le_bytes).chain([0; 8]);
-        survives(INPUTS, vec![postcard::to_stdvec(&positions).unwrap(), mark.collect()], notes);
+        survives(INPUTS, vec![postcard::to_vec(&positions).unwrap(), mark.collect()], notes);
     }
 
     #[test]

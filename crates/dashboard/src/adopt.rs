@@ -10,7 +10,7 @@ use ::adopt::{
 use api::v1::{self, admin_service_server::AdminService as _};
 use axum::http::StatusCode;
 use document::{Change, ResourceExt as _, Span, kind::Kind};
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::level::Level;
 use node::auth::permission::Action;
 use provider_sdk::Login;
@@ -427,7 +427,7 @@ fn connection_settings(request: &PageRequest) -> String {
     format!("export REVOLVE_ADDR={}\n", provider_sdk::shell::shell_quote(&urls.join(",")))
 }
 
-fn render_tls_hint(request: &PageRequest) -> Markup {
+fn render_tls_hint(request: &PageRequest) -> Html {
     html! {
         @if !request.context().tls.is_plaintext() {
             p {

@@ -7,7 +7,7 @@ use axum::{
     response::{IntoResponse as _, Redirect},
 };
 use document::{Tone, approval::to_wire, kind::Kind};
-use maud::{Markup, html};
+use maud::{Html, html};
 use node::auth::permission::Action;
 
 use crate::{
@@ -51,7 +51,7 @@ fn is_waiting(request: &PageRequest, call: &v1::Approval) -> bool {
     call.state == "waiting" && request.now.0 < call.expires_ms
 }
 
-fn status_badge(request: &PageRequest, call: &v1::Approval) -> Markup {
+fn status_badge(request: &PageRequest, call: &v1::Approval) -> Html {
     match call.state.as_str() {
         _ if is_waiting(request, call) => badge(Tone::Warn, "waiting"),
         "waiting" => badge(Tone::Plain, "expired"),

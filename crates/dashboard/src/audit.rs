@@ -11,7 +11,7 @@ use api::v1;
 use axum::http::StatusCode;
 use document::{FromRow, Tone};
 use jiff::tz::TimeZone;
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{State, audit::AuditRecord, command::split_actor, time::Time};
 use node::auth::permission::Action;
 use v1::admin_service_server::AdminService as _;
@@ -105,7 +105,7 @@ fn url_with_param(request: &PageRequest, name: &str, value: &str) -> String {
     audit_url(&unchanged.chain([(name, value)]).filter(|(_, value)| !value.is_empty()).collect::<Vec<_>>())
 }
 
-fn render_filter_form(request: &PageRequest) -> Markup {
+fn render_filter_form(request: &PageRequest) -> Html {
     let text = |name: &str, label: &str, example: &str| {
         labelled_field(
             name,
@@ -149,7 +149,7 @@ fn render_result_summary(
     period: TimePeriod,
     zone: &TimeZone,
     found: &AuditSearchResult,
-) -> Markup {
+) -> Html {
     let includes_machines = !request.param("nodes").is_empty();
     html! {
         p role="status" {
@@ -168,7 +168,7 @@ fn render_result_summary(
 }
 
 /// Renders a filter shortcut for each person who appears in `records`.
-fn render_person_shortcuts(request: &PageRequest, records: &[AuditRecord]) -> Markup {
+fn render_person_shortcuts(request: &PageRequest, records: &[AuditRecord]) -> Html {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for record in records {
         *counts.entry(split_actor(&record.actor).0).or_default() += 1;
@@ -185,7 +185,7 @@ fn render_person_shortcuts(request: &PageRequest, records: &[AuditRecord]) -> Ma
     }
 }
 
-fn render_records(request: &PageRequest, state: &State, records: &[AuditRecord]) -> Markup {
+fn render_records(request: &PageRequest, state: &State, records: &[AuditRecord]) -> Html {
     let rows = html! {
         @for entry in records {
             @let (principal, token) = split_actor(&entry.actor);
@@ -240,7 +240,7 @@ fn export_records(found: &AuditSearchResult, format: ExportFormat) -> PageResult
 }
 
 /// Renders the state of the hash chain. Verifying a long log is slow, so it runs only when the user requests it.
-async fn render_chain_section(request: &PageRequest) -> Result<Markup, PageError> {
+async fn render_chain_section(request: &PageRequest) -> Result<Html, PageError> {
     if request.param("verify").is_empty() {
         return Ok(
             html! { p { a.button href={ (url_with_param(request, "verify", "yes")) "#chain" } { "Verify the chain" } } },
@@ -251,7 +251,7 @@ async fn render_chain_section(request: &PageRequest) -> Result<Markup, PageError
     Ok(render_chain_status(&(&response).into()))
 }
 
-pub(super) fn render_chain_status(chain: &document::AuditChain) -> Markup {
+pub(super) fn render_chain_status(chain: &document::AuditChain) -> Html {
     html! {
         p id="chain" {
             @if chain.intact {

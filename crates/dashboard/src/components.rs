@@ -3,7 +3,7 @@
 use std::time::UNIX_EPOCH;
 
 use document::{Tone, kind::Kind};
-use maud::{Markup, PreEscaped, html};
+use maud::{Html, html};
 use model::{finding::describe_time, time::Time};
 use serde_json::Value;
 
@@ -11,7 +11,7 @@ use serde_json::Value;
 const VERBATIM_FIELDS: [&str; 6] = ["labels", "params", "selector", "claims", "headers", "environments"];
 
 /// A status, shown as text as well as by symbol and colour.
-pub(super) fn badge(tone: Tone, text: &str) -> Markup {
+pub(super) fn badge(tone: Tone, text: &str) -> Html {
     html! { span class={ "badge " (tone_class(tone)) } { span aria-hidden="true" { (tone_symbol(tone)) } " " (text) } }
 }
 
@@ -35,12 +35,12 @@ pub(super) const fn tone_class(tone: Tone) -> &'static str {
 
 /// Renders a time relative to `now`, with the exact time on hover, or a dash if `at_ms` is 0.
 /// The page's script keeps it up to date.
-pub(super) fn render_time(at_ms: u64, now: Time) -> Markup {
+pub(super) fn render_time(at_ms: u64, now: Time) -> Html {
     html! { @if at_ms == 0 { "–" } @else { (time_element(Time(at_ms), Some(now))) } }
 }
 
 /// Says that a list is incomplete, if old entries were pruned from it.
-pub(super) fn render_pruned(pruned: Option<api::v1::PrunedHistory>, now: Time) -> Markup {
+pub(super) fn render_pruned(pruned: Option<api::v1::PrunedHistory>, now: Time) -> Html {
     html! {
         @if let Some(pruned) = pruned {
             p { "Older entries were pruned (" (pruned.count) "). The last of them ended " (render_time(pruned.until_ms, now)) "." }
@@ -49,7 +49,7 @@ pub(super) fn render_pruned(pruned: Option<api::v1::PrunedHistory>, now: Time) -
 }
 
 /// Without `now`, the element shows the exact time until the page's script makes it relative.
-fn time_element(at: Time, now: Option<Time>) -> Markup {
+fn time_element(at: Time, now: Option<Time>) -> Html {
     let text = at.to_string();
     let (Some(day), Some(clock)) = (text.get(..10), text.get(11..19)) else { return html! { (text) } };
     let exact = format!("{day} {clock} UTC");
@@ -63,7 +63,7 @@ fn format_relative_time(at: Time, now: Time) -> String {
 }
 
 /// Renders a message, turning text between backticks into `<code>`.
-pub(super) fn render_message(text: &str) -> Markup {
+pub(super) fn render_message(text: &str) -> Html {
     // If the last part has an odd index, its backtick was never closed, and is shown as it is.
     let last = text.matches('`').count();
     html! {
@@ -79,16 +79,16 @@ pub(super) fn count_label(number: u32, kind: Kind) -> String {
 }
 
 /// Renders a link with an `id`, which live refreshes use to match the link and its row.
-pub(super) fn link(url: &str, text: &str) -> Markup {
+pub(super) fn link(url: &str, text: &str) -> Html {
     html! { a id={ "to" (url) } href=(url) { (text) } }
 }
 
-pub(super) fn resource_link(kind: Kind, name: &str) -> Markup {
+pub(super) fn resource_link(kind: Kind, name: &str) -> Html {
     link(&format!("/ui/{}/{name}", kind.plural()), name)
 }
 
 /// Renders a link to the object named `kind/name`, or plain text if the kind has no page.
-pub(super) fn object_link(text: &str) -> Markup {
+pub(super) fn object_link(text: &str) -> Html {
     let Some((noun, name)) = text.split_once('/') else { return html! { (text) } };
     let segment = match noun {
         "rotation" | "revocation" | "grant" | "approval" | "leak" => Some(format!("{noun}s")),
@@ -100,23 +100,23 @@ pub(super) fn object_link(text: &str) -> Markup {
     }
 }
 
-pub(super) fn labelled_field(id: &str, label: &str, input: &Markup) -> Markup {
+pub(super) fn labelled_field(id: &str, label: &str, input: &Html) -> Html {
     html! { span.field { label for=(id) { (label) } (input) } }
 }
 
 /// Wraps a filter form so that it can be folded away. The page's script folds it on a phone.
-pub(super) fn foldable_filters(is_open: bool, form: &Markup) -> Markup {
+pub(super) fn foldable_filters(is_open: bool, form: &Html) -> Html {
     html! { details.filters.optional[!is_open] open[is_open] { summary { (crate::menu::render_icon("filter")) "Filters" } (form) } }
 }
 
 /// Renders a table with a caption. `rows` holds the `<tr>` elements. On narrow screens each row is shown as a card.
-pub(super) fn table(caption: &str, headers: &[&str], rows: &Markup) -> Markup {
+pub(super) fn table(caption: &str, headers: &[&str], rows: &Html) -> Html {
     let header_cells = html! { @for header in headers { th scope="col" { (header) } } };
     table_with_header_cells(caption, headers, &header_cells, rows)
 }
 
 /// Renders a table that has one line for each row on a wide screen. Text that does not fit is cut off.
-pub(super) fn list_table(caption: &str, headers: &[&str], rows: &Markup) -> Markup {
+pub(super) fn list_table(caption: &str, headers: &[&str], rows: &Html) -> Html {
     html! { div.list { (table(caption, headers, rows)) } }
 }
 
@@ -124,9 +124,9 @@ pub(super) fn list_table(caption: &str, headers: &[&str], rows: &Markup) -> Mark
 pub(super) fn table_with_header_cells(
     caption: &str,
     headers: &[&str],
-    header_cells: &Markup,
-    rows: &Markup,
-) -> Markup {
+    header_cells: &Html,
+    rows: &Html,
+) -> Html {
     html! {
         div.scroll tabindex="0" role="region" aria-label=(caption) {
             table.cards {
@@ -138,11 +138,16 @@ pub(super) fn table_with_header_cells(
     }
 }
 
+pub(crate) fn is_blank(content: &Html) -> bool {
+    content.clone().into_string().is_empty()
+}
+
 /// Adds the column name to each cell as `data-label`, which the card layout shows next to the value.
 /// Text is already escaped, so every `<` starts a tag.
-fn add_column_labels(headers: &[&str], rows: &Markup) -> Markup {
+fn add_column_labels(headers: &[&str], rows: &Html) -> Html {
     let labels: Vec<String> = headers.iter().map(|header| html! { (header) }.into_string()).collect();
-    let mut parts = rows.0.split('<');
+    let rows = rows.clone().into_string();
+    let mut parts = rows.split('<');
     let mut labelled = parts.next().unwrap_or_default().to_owned();
     let (mut column, mut table_depth) = (0, 0);
     for part in parts {
@@ -166,15 +171,15 @@ fn add_column_labels(headers: &[&str], rows: &Markup) -> Markup {
         }
         labelled.push_str(rest);
     }
-    PreEscaped(labelled)
+    Html::from_already_escaped(labelled)
 }
 
 /// Renders a CLI document, with field names converted to words and times in the dashboard's format.
-pub(super) fn render_document(value: &Value) -> Markup {
+pub(super) fn render_document(value: &Value) -> Html {
     render_value(value, false)
 }
 
-fn render_value(value: &Value, is_verbatim: bool) -> Markup {
+fn render_value(value: &Value, is_verbatim: bool) -> Html {
     html! {
         @match value {
             Value::Object(fields) => dl {
@@ -273,8 +278,8 @@ mod tests {
 
     #[test]
     fn backticks_in_pairs_become_code() {
-        assert_eq!(render_message("run `a b`, not ` this").0, "run <code>a b</code>, not ` this");
-        assert_eq!(render_message("`a`").0, "<code>a</code>");
+        assert_eq!(render_message("run `a b`, not ` this").into_string(), "run <code>a b</code>, not ` this");
+        assert_eq!(render_message("`a`").into_string(), "<code>a</code>");
     }
 
     #[test]
@@ -282,7 +287,7 @@ mod tests {
         let inner = table("Inner", &["X"], &html! { tr { td { "x" } } });
         let rows =
             html! { tr { th { (inner) } td { "b" } } tr { td colspan="2" { "wide" } td.late { "c" } } };
-        let rendered = table("Outer", &["A", "B", "C"], &rows).0;
+        let rendered = table("Outer", &["A", "B", "C"], &rows).into_string();
         for cell in [
             r#"<th data-label="A">"#,
             r#"<td data-label="X">x"#,
@@ -299,7 +304,7 @@ mod tests {
         let rendered = render_document(
             &json!({ "enforcedUpTo": "2026-12-21T14:24:00.000Z", "labels": { "costCentre": "`a`" } }),
         )
-        .0;
+        .into_string();
         for part in
             ["<dt>Enforced up to</dt>", ">2026-12-21 14:24:00 UTC</time>", "<dt>costCentre</dt><dd>`a`</dd>"]
         {

@@ -4,12 +4,12 @@ use axum::{
     http::{StatusCode, header},
     response::{IntoResponse as _, Response},
 };
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 use crate::menu::render_brand;
 
 /// Renders a page without navigation, for sign-in and errors.
-pub(super) fn render_bare_page(status: StatusCode, title: &str, body: &Markup) -> Response {
+pub(super) fn render_bare_page(status: StatusCode, title: &str, body: &Html) -> Response {
     let inner = html! {
         header { (render_brand()) }
         main.narrow id="main" tabindex="-1" { h1 { (title) } (body) }
@@ -17,7 +17,7 @@ pub(super) fn render_bare_page(status: StatusCode, title: &str, body: &Markup) -
     render_html_document(status, title, &inner)
 }
 
-pub(super) fn render_html_document(status: StatusCode, title: &str, inner: &Markup) -> Response {
+pub(super) fn render_html_document(status: StatusCode, title: &str, inner: &Html) -> Response {
     let version = node::version::current_version();
     let page = html! {
         (DOCTYPE)
@@ -41,7 +41,7 @@ pub(super) fn render_html_document(status: StatusCode, title: &str, inner: &Mark
     html_response(status, page)
 }
 
-pub(super) fn html_response(status: StatusCode, page: Markup) -> Response {
+pub(super) fn html_response(status: StatusCode, page: Html) -> Response {
     (
         status,
         [(header::CONTENT_TYPE, "text/html; charset=utf-8")],

@@ -5,7 +5,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use http_api::problem::ProblemResponse;
-use maud::{Markup, html};
+use maud::{Html, html};
 use provider_sdk::params::ParamError;
 use tonic::Status;
 
@@ -34,7 +34,7 @@ impl PageError {
     }
 
     /// Returns the status, and the rendered message with the suggested next step.
-    pub(super) fn into_parts(self) -> (StatusCode, Markup) {
+    pub(super) fn into_parts(self) -> (StatusCode, Html) {
         let (status, problem) = (self.0.status(), self.0.into_document());
         let explanation = html! {
             p role="alert" { (render_message(&problem.detail)) }

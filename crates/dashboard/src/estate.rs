@@ -5,7 +5,7 @@ use document::{
     Tone,
     credential_health::{self, CredentialHealthIndex},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{
     State,
     finding::count_of,
@@ -93,7 +93,7 @@ impl EstateSummary {
         self.expiring.extend(expires.map(|at| (at, credential.name.clone())));
     }
 
-    pub(super) fn render(&self, request: &PageRequest) -> Markup {
+    pub(super) fn render(&self, request: &PageRequest) -> Html {
         let credentials_url =
             |name, value| filtered_url(request, "/ui/credentials", &[(name, value), ("severity", "")]);
         let (total, unrotated) =

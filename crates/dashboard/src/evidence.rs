@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use api::v1;
 use axum::http::StatusCode;
 use document::{FromRow, Resource, Timestamp, kind::Kind};
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{State, finding, name::GrantId, time::Time};
 use node::{
     auth::permission::Action,
@@ -53,7 +53,7 @@ struct EvidenceRow {
 }
 
 /// Renders the evidence links for an identity's page. Empty if the user may not read the audit log.
-pub(super) fn render_evidence_links(request: &PageRequest, identity: &str) -> Markup {
+pub(super) fn render_evidence_links(request: &PageRequest, identity: &str) -> Html {
     html! {
         @if request.is_allowed(Action::ReadAudit) {
             p { a href=(evidence_url(identity, "", "")) { "Evidence for auditors" } ", or as " (render_download_links(identity, "")) }
@@ -315,7 +315,7 @@ fn add_activity_rows(evidence: &EvidenceReport, add: &mut impl FnMut(&'static st
     }
 }
 
-fn render_evidence(request: &PageRequest, evidence: &EvidenceReport) -> Markup {
+fn render_evidence(request: &PageRequest, evidence: &EvidenceReport) -> Html {
     let (name, lines) = (evidence.identity.metadata.name.as_str(), evidence_rows(evidence));
     html! {
         (render_form(request))
@@ -337,7 +337,7 @@ fn render_evidence(request: &PageRequest, evidence: &EvidenceReport) -> Markup {
 }
 
 /// Renders one section as a table, omitting columns that are empty in all of its rows.
-fn render_section_table(request: &PageRequest, section: &str, lines: &[&EvidenceRow]) -> Markup {
+fn render_section_table(request: &PageRequest, section: &str, lines: &[&EvidenceRow]) -> Html {
     type Column = (&'static str, fn(&EvidenceRow) -> &str);
     let columns: [Column; 4] = [
         ("Who", |row| &row.actor),
@@ -361,7 +361,7 @@ fn render_section_table(request: &PageRequest, section: &str, lines: &[&Evidence
     html! { div.records { (table(section, &headers, &rows)) } }
 }
 
-fn render_form(request: &PageRequest) -> Markup {
+fn render_form(request: &PageRequest) -> Html {
     html! {
         form.audit-filter action="/ui/evidence" {
             (labelled_field("search", "Identity", &html! {
@@ -375,7 +375,7 @@ fn render_form(request: &PageRequest) -> Markup {
     }
 }
 
-fn render_download_links(identity: &str, from: &str) -> Markup {
+fn render_download_links(identity: &str, from: &str) -> Html {
     html! { a href=(evidence_url(identity, from, "csv")) { "CSV" } " · " a href=(evidence_url(identity, from, "json")) { "JSON" } }
 }
 

@@ -1,6 +1,6 @@
 //! The owner and severity filters of the Overview, Findings and Rotations pages. A token's limits always apply as well.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{State, finding::Severity, resource::notification::ResourceSelector};
 
 use crate::{
@@ -65,7 +65,7 @@ pub(super) fn filtered_url(request: &PageRequest, path: &str, overrides: &[(&str
 }
 
 /// Renders the filter form for the page at `path`.
-pub(super) fn render_form(request: &PageRequest, path: &str, extra_fields: &Markup) -> Markup {
+pub(super) fn render_form(request: &PageRequest, path: &str, extra_fields: &Html) -> Html {
     // `done` is not a filter: it names the change that the user has just made.
     let is_filtered = request.query.iter().any(|(field, value)| field != "done" && !value.is_empty());
     let form = html! {

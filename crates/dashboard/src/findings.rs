@@ -1,7 +1,7 @@
 //! The findings page, and the cause cards that other pages also show.
 
 use document::Tone;
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{
     State,
     finding::{Kind, Severity, command_words, count_of},
@@ -79,7 +79,7 @@ pub(super) async fn findings_page(request: PageRequest) -> PageResult {
 }
 
 /// Renders the findings for an object such as `target/NAME` under a heading. Empty if there are none.
-pub(super) async fn render_object_findings(request: &PageRequest, name: &str) -> Markup {
+pub(super) async fn render_object_findings(request: &PageRequest, name: &str) -> Html {
     let state = request.local_state();
     let Some(summary) =
         causes::current_summary(request, &state, &filter::token_limits(request, &state)).await
@@ -97,12 +97,12 @@ pub(super) async fn render_object_findings(request: &PageRequest, name: &str) ->
         let matching: Vec<&CauseItem> = cause.items.iter().filter(|item| item.involves(name)).collect();
         (!matching.is_empty()).then(|| render_excerpt(request, cause, name, &matching))
     });
-    let cards: Vec<Markup> = cards.take(MAX_CARDS).collect();
+    let cards: Vec<Html> = cards.take(MAX_CARDS).collect();
     html! { @if !cards.is_empty() { h2 { "Findings" } @for card in cards { (card) } } }
 }
 
 /// Renders a warning if the summary is missing or outdated, which can happen on a large cluster.
-pub(super) fn render_staleness_warning(request: &PageRequest, summary: Option<&FindingsSummary>) -> Markup {
+pub(super) fn render_staleness_warning(request: &PageRequest, summary: Option<&FindingsSummary>) -> Html {
     html! {
         @match summary {
             None => p { (badge(Tone::Warn, "not known yet")) " The findings are being computed and will appear shortly." },
@@ -115,7 +115,7 @@ pub(super) fn render_staleness_warning(request: &PageRequest, summary: Option<&F
 }
 
 /// Renders a cause with its first `rows` items and the actions that apply to all of them.
-pub(super) fn render_card(request: &PageRequest, state: &State, cause: &FindingCause, rows: usize) -> Markup {
+pub(super) fn render_card(request: &PageRequest, state: &State, cause: &FindingCause, rows: usize) -> Html {
     let Some(first) = cause.items.first() else { return html! {} };
     let shows_items = cause.total > 1 && (rows > COMPACT_CARD_ROWS || cause.total <= rows);
     html! {
@@ -143,7 +143,7 @@ pub(super) fn cause_url(request: &PageRequest, cause: &FindingCause) -> String {
 }
 
 /// Renders the items of a cause that involve one object. Forms are omitted because the object's page has its own.
-fn render_excerpt(request: &PageRequest, cause: &FindingCause, object: &str, items: &[&CauseItem]) -> Markup {
+fn render_excerpt(request: &PageRequest, cause: &FindingCause, object: &str, items: &[&CauseItem]) -> Html {
     // The title of a group counts its items, which would not match the few that are shown here.
     let title = if items.len() == cause.total { cause.title.as_str() } else { cause.kind().title() };
     html! {
@@ -162,7 +162,7 @@ fn card_class(cause: &FindingCause) -> String {
     format!("cause is-{}", cause.severity().as_str())
 }
 
-fn render_heading(cause: &FindingCause, title: &str) -> Markup {
+fn render_heading(cause: &FindingCause, title: &str) -> Html {
     let tone = match cause.severity() {
         Severity::Critical => Tone::Bad,
         Severity::Warning => Tone::Warn,
@@ -171,7 +171,7 @@ fn render_heading(cause: &FindingCause, title: &str) -> Markup {
     html! { h3 { (badge(tone, cause.severity().as_str())) " " (render_message(title)) } }
 }
 
-fn render_owners(request: &PageRequest, cause: &FindingCause) -> Markup {
+fn render_owners(request: &PageRequest, cause: &FindingCause) -> Html {
     html! {
         @if cause.owners.is_empty() { "For the cluster's administrators" }
         @else if cause.owners.len() == 1 { "Owner: " } @else { "Owners: " }
@@ -185,7 +185,7 @@ fn render_owners(request: &PageRequest, cause: &FindingCause) -> Markup {
 }
 
 /// Renders the links for a cause that has only one item.
-fn render_item_links(state: &State, cause: &FindingCause, item: &CauseItem) -> Markup {
+fn render_item_links(state: &State, cause: &FindingCause, item: &CauseItem) -> Html {
     let calls_for_review = matches!(
         cause.kind(),
         Kind::GrantUnreviewed | Kind::ReviewOverdue | Kind::BreakglassUnapproved | Kind::EnvelopeOpened
@@ -213,7 +213,7 @@ fn render_item_links(state: &State, cause: &FindingCause, item: &CauseItem) -> M
     }
 }
 
-fn render_next_step(item: &CauseItem) -> Markup {
+fn render_next_step(item: &CauseItem) -> Html {
     html! {
         @if command_words(&item.next_step).is_some() { p { "Next: " code { (item.next_step) } } }
         @else if !item.next_step.is_empty() { p { "Next: " (render_message(&item.next_step)) } }
@@ -221,7 +221,7 @@ fn render_next_step(item: &CauseItem) -> Markup {
 }
 
 /// Renders a form to try the remedy on one item, and a button to apply it to all of them.
-fn render_bulk_remedies(request: &PageRequest, state: &State, cause: &FindingCause) -> Markup {
+fn render_bulk_remedies(request: &PageRequest, state: &State, cause: &FindingCause) -> Html {
     let remedies = cause.items.iter().flat_map(|item| &item.remedies);
     let is_offered = |remedy: &&SuggestedChange| {
         remedy.change != Change::Waive && changes::is_offered(request, state, remedy.change, &remedy.name)
@@ -241,7 +241,7 @@ fn render_bulk_remedies(request: &PageRequest, state: &State, cause: &FindingCau
     }
 }
 
-fn render_items(request: &PageRequest, cause: &FindingCause, rows: usize) -> Markup {
+fn render_items(request: &PageRequest, cause: &FindingCause, rows: usize) -> Html {
     let is_paged = rows == FULL_CARD_ROWS;
     let skipped = if is_paged { skipped_items(request, cause.items.len(), rows) } else { 0 };
     let shown = html! {
@@ -283,7 +283,7 @@ fn render_page_links(
     list_param: (&str, &str),
     total: usize,
     page_size: usize,
-) -> Markup {
+) -> Html {
     let skipped = skipped_items(request, total, page_size);
     let (page, last) = (skipped / page_size + 1, total.min(skipped + page_size));
     let url = |page: usize| filter::filtered_url(request, PATH, &[list_param, ("page", &page.to_string())]);
@@ -298,7 +298,7 @@ fn render_page_links(
     }
 }
 
-fn render_remedies(request: &PageRequest, item: &CauseItem, include: impl Fn(Change) -> bool) -> Markup {
+fn render_remedies(request: &PageRequest, item: &CauseItem, include: impl Fn(Change) -> bool) -> Html {
     html! {
         @for remedy in item.remedies.iter().filter(|remedy| include(remedy.change)) {
             (render_remedy_form(request, remedy))
@@ -306,7 +306,7 @@ fn render_remedies(request: &PageRequest, item: &CauseItem, include: impl Fn(Cha
     }
 }
 
-fn render_remedy_form(request: &PageRequest, remedy: &SuggestedChange) -> Markup {
+fn render_remedy_form(request: &PageRequest, remedy: &SuggestedChange) -> Html {
     let hidden = html! { @if let Some((name, value)) = remedy.hidden_field { input type="hidden" name=(name) value=(value); } };
     changes::change_form(request, remedy.change, &remedy.name, &hidden)
 }

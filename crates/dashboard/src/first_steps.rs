@@ -2,7 +2,7 @@
 //! state, and the examples use the names of existing resources.
 
 use document::kind::Kind;
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{State, process::rotation::RotationStage, resource::credential::Credential};
 use node::auth::permission::Action;
 
@@ -41,7 +41,7 @@ pub(super) fn should_show(state: &State) -> bool {
         && state.rotations().values().all(|row| !row.completed_stages.contains(RotationStage::Publish))
 }
 
-pub(super) fn render_guide(request: &PageRequest, state: &State) -> Markup {
+pub(super) fn render_guide(request: &PageRequest, state: &State) -> Html {
     let target = state.targets().values().next().map(|row| &row.name);
     let mut credentials = state.credentials().values();
     let scheduled = credentials.find_map(|row| Some((row, state.schedule_of(&row.name)?)));
@@ -89,7 +89,7 @@ pub(super) fn render_guide(request: &PageRequest, state: &State) -> Markup {
     }
 }
 
-fn render_target_step() -> Markup {
+fn render_target_step() -> Html {
     html! {
         p {
             "A target is a system that accepts logins. This example takes a PostgreSQL; " code { "revolve target explain --help" }
@@ -101,7 +101,7 @@ fn render_target_step() -> Markup {
     }
 }
 
-fn render_credential_step(target: &str) -> Markup {
+fn render_credential_step(target: &str) -> Html {
     let documents = format!(
         "apiVersion: revolve/v1
 kind: Identity
@@ -129,7 +129,7 @@ spec:
     }
 }
 
-fn render_schedule_step(credential: &str) -> Markup {
+fn render_schedule_step(credential: &str) -> Html {
     let document = format!(
         "apiVersion: revolve/v1
 kind: Schedule
@@ -141,7 +141,7 @@ spec:
     html! { p { "This one rotates it each Monday:" } (render_apply_command(&document)) }
 }
 
-fn render_rotation_step(request: &PageRequest, credential: &Credential, schedule: &str) -> Markup {
+fn render_rotation_step(request: &PageRequest, credential: &Credential, schedule: &str) -> Html {
     html! {
         @if let Some(id) = credential.rotation {
             p { "The rotation has started: follow " (link(&format!("/ui/rotations/{id}"), &id.to_string())) "." }
@@ -154,6 +154,6 @@ fn render_rotation_step(request: &PageRequest, credential: &Credential, schedule
     }
 }
 
-fn render_apply_command(documents: &str) -> Markup {
+fn render_apply_command(documents: &str) -> Html {
     html! { pre { code { "revolve apply -f - <<'EOF'\n" (documents) "\nEOF" } } }
 }

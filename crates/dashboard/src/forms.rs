@@ -20,7 +20,7 @@ use axum::{
 };
 use document::{API_VERSION, Declaration, Resource, SecretRef, kind::Kind};
 use error::FormError;
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{State, level::Level};
 use node::auth::permission::Action;
 use plan::{apply_resources, declaration_of, render_code, render_plan};
@@ -266,7 +266,7 @@ impl ResourceForm {
         entered.render_page(request, &title, &body)
     }
 
-    fn render_source_warning(&self) -> Markup {
+    fn render_source_warning(&self) -> Html {
         html! {
             @if let Some(source) = self.stored.as_ref().and_then(|stored| stored.source.as_deref()) {
                 div.callout.warning {
@@ -313,7 +313,7 @@ fn find_docs(kind: Kind, provider: &KindDescription) -> Option<provider_sdk::Kin
 }
 
 /// Describes a provider: the rights that it needs, its limits, and how it was tested.
-pub(super) fn render_provider_docs(kind: Kind, provider: &KindDescription) -> Markup {
+pub(super) fn render_provider_docs(kind: Kind, provider: &KindDescription) -> Html {
     let docs = find_docs(kind, provider).unwrap_or_default();
     let list = |items: &[&str]| html! { ul { @for item in items { li { (render_message(item)) } } } };
     html! {

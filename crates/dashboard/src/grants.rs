@@ -13,7 +13,7 @@ use std::cmp::Reverse;
 use api::v1;
 use axum::extract::Path;
 use document::{FromRow, Tone, kind::Kind};
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{
     State,
     access::{
@@ -146,7 +146,7 @@ fn may_use_role(request: &PageRequest, state: &State, target: &TargetName, role:
     token.is_some_and(|token| state.find_violation(token, &Role::ALL, &scopes).is_none())
 }
 
-fn render_row(grant: &Grant, tenants: Option<&TargetTenants>, now: Time) -> Markup {
+fn render_row(grant: &Grant, tenants: Option<&TargetTenants>, now: Time) -> Html {
     let future_start = grant.starts.filter(|starts| *starts > now);
     html! {
         tr {
@@ -171,7 +171,7 @@ fn render_row(grant: &Grant, tenants: Option<&TargetTenants>, now: Time) -> Mark
     }
 }
 
-fn render_request_form(request: &PageRequest, state: &State) -> Markup {
+fn render_request_form(request: &PageRequest, state: &State) -> Html {
     if !request.is_allowed(Action::RequestGrant) {
         return html! {};
     }
@@ -204,12 +204,12 @@ fn render_request_form(request: &PageRequest, state: &State) -> Markup {
     }
 }
 
-pub(super) fn render_start_field(value: &str) -> Markup {
+pub(super) fn render_start_field(value: &str) -> Html {
     let input = html! { input id="starts" name="starts" type="datetime-local" value=(value); };
     labelled_field("starts", "Start in UTC, if not at the approval", &input)
 }
 
-pub(super) fn render_without_approver_field(is_checked: bool) -> Markup {
+pub(super) fn render_without_approver_field(is_checked: bool) -> Html {
     html! {
         label {
             input name="without_approver" type="checkbox" value="yes" checked[is_checked];
@@ -218,7 +218,7 @@ pub(super) fn render_without_approver_field(is_checked: bool) -> Markup {
     }
 }
 
-fn status_badge(grant: &Grant) -> Markup {
+fn status_badge(grant: &Grant) -> Html {
     let is_withdrawn = matches!(&grant.ended, Some((GrantEnd::Ended { .. }, _)));
     let (tone, text) = match grant.stage {
         GrantStage::Requested => (Tone::Warn, "awaiting approval"),
@@ -242,7 +242,7 @@ fn status_badge(grant: &Grant) -> Markup {
 }
 
 /// Renders what is known about a grant, in the order of its life. In `wire`, a time of 0 means that it is not set.
-fn render_facts(request: &PageRequest, state: &State, grant: &Grant) -> Markup {
+fn render_facts(request: &PageRequest, state: &State, grant: &Grant) -> Html {
     let wire = v1::Grant { warnings: grant_warnings(state, grant), ..v1::Grant::from_row(grant) };
     html! {
         dl id="facts" {
@@ -255,7 +255,7 @@ fn render_facts(request: &PageRequest, state: &State, grant: &Grant) -> Markup {
 }
 
 /// Renders what was requested, and who decided on it.
-fn render_request_facts(grant: &Grant, wire: &v1::Grant, now: Time) -> Markup {
+fn render_request_facts(grant: &Grant, wire: &v1::Grant, now: Time) -> Html {
     let is_undecided = grant.stage == GrantStage::Requested;
     let starts_at_approval = is_undecided && grant.starts.is_none();
     let request_expires_at = if is_undecided { grant.stage_expires_at() } else { None };
@@ -284,7 +284,7 @@ fn render_request_facts(grant: &Grant, wire: &v1::Grant, now: Time) -> Markup {
 }
 
 /// Renders until when the login is valid, and when it was shown and used.
-fn render_use_facts(wire: &v1::Grant, now: Time) -> Markup {
+fn render_use_facts(wire: &v1::Grant, now: Time) -> Html {
     html! {
         @if wire.expires_ms > 0 && wire.ended_ms == 0 { dt { "Expires" } dd { (render_time(wire.expires_ms, now)) } }
         @if wire.revealed_ms > 0 { dt { "Login shown" } dd { "to " (wire.requester) ", " (render_time(wire.revealed_ms, now)) } }
@@ -294,7 +294,7 @@ fn render_use_facts(wire: &v1::Grant, now: Time) -> Markup {
 }
 
 /// Renders how the grant ended, what the tests of its login and the comparison of its target found, and its review.
-fn render_end_facts(wire: &v1::Grant, now: Time) -> Markup {
+fn render_end_facts(wire: &v1::Grant, now: Time) -> Html {
     html! {
         @if wire.ended_ms > 0 { dt { "Ended" } dd { (wire.end_reason) ", " (render_time(wire.ended_ms, now)) } }
         @if wire.refused_ms > 0 { dt { "Login refused" } dd { (render_time(wire.refused_ms, now)) } }
@@ -329,7 +329,7 @@ fn decision_blocker(request: &PageRequest, state: &State, grant: &Grant) -> Opti
 }
 
 /// Renders the buttons for a grant or lease. `blocker` is the result of [`decision_blocker`].
-fn render_actions(request: &PageRequest, state: &State, grant: &Grant, blocker: Option<&str>) -> Markup {
+fn render_actions(request: &PageRequest, state: &State, grant: &Grant, blocker: Option<&str>) -> Html {
     let id = grant.id.to_string();
     let end = if grant.lease.is_some() { Change::EndLease } else { Change::End };
     let may_end = matches!(grant.stage, GrantStage::Active | GrantStage::Scheduled)

@@ -10,7 +10,7 @@ pub(super) mod tests;
 use std::sync::Arc;
 
 use axum::http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{
     State,
     audit::AuditRecord,
@@ -34,7 +34,7 @@ const MAX_RECORDS_READ: u64 = 4_096;
 const FIRST_VISIT_LOOKBACK: Span = Span::days(1);
 
 /// Renders the changes that people made to `object`, such as `credential/orders-db`.
-pub(super) async fn render_object_history(request: &PageRequest, object: &str) -> Markup {
+pub(super) async fn render_object_history(request: &PageRequest, object: &str) -> Html {
     let (state, object_name) = (request.local_state(), object.to_owned());
     let token = request.caller.token.clone();
     let found = scan_audit_log(request, &state, move |state, index| {
@@ -54,7 +54,7 @@ pub(super) async fn render_object_history(request: &PageRequest, object: &str) -
 }
 
 /// Renders the changes that other people made since the user's last visit.
-pub(super) async fn render_since_last_visit(request: &PageRequest) -> Markup {
+pub(super) async fn render_since_last_visit(request: &PageRequest) -> Html {
     let (state, last_visit_end) = (request.local_state(), last_visit::previous_visit_end(request));
     let from = last_visit_end.unwrap_or(Time(request.now.0.saturating_sub(FIRST_VISIT_LOOKBACK.0)));
     let token = request.caller.token.clone();
@@ -116,7 +116,7 @@ fn render_entries(
     id: &str,
     found: Result<AuditSearchResult, PageError>,
     empty_text: &str,
-) -> Markup {
+) -> Html {
     let AuditSearchResult { records, stopped_at } = match found {
         Ok(found) => found,
         Err(error) => return error.into_parts().1,
@@ -148,6 +148,6 @@ fn render_entries(
     }
 }
 
-fn audit_link(request: &PageRequest, filters: &[(&str, &str)], text: &str) -> Markup {
+fn audit_link(request: &PageRequest, filters: &[(&str, &str)], text: &str) -> Html {
     html! { @if request.is_allowed(Action::ReadAudit) { p { a href=(audit_url(filters)) { (text) } } } }
 }

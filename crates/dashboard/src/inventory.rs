@@ -14,7 +14,7 @@ use std::{ops::Bound, sync::Arc};
 use api::v1;
 use axum::extract::Path;
 use document::{FieldError, Moment, Resource, Summary, Tone, kind::Kind};
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{
     State,
     feed::event::{Revocation, RevocationSubject},
@@ -114,7 +114,7 @@ fn known_moment(item: &Resource) -> Option<&Moment> {
     item.summary.moment.as_ref().filter(|moment| moment.at > Time(0))
 }
 
-fn render_row(state: &State, item: &Resource, columns: VisibleColumns, now: Time) -> Markup {
+fn render_row(state: &State, item: &Resource, columns: VisibleColumns, now: Time) -> Html {
     html! {
         tr {
             th scope="row" { (resource_link(item.kind, &item.metadata.name)) (buttons::render_source_badge(state, item.kind, &item.metadata.name)) }
@@ -131,7 +131,7 @@ fn render_row(state: &State, item: &Resource, columns: VisibleColumns, now: Time
     }
 }
 
-fn render_status(state: &State, item: &Resource, now: Time) -> Markup {
+fn render_status(state: &State, item: &Resource, now: Time) -> Html {
     if let Some(identity) = find_identity(state, item) {
         return match (state.is_locked(&identity.name), identity.review_by <= now) {
             (true, _) => badge(Tone::Bad, "locked"),
@@ -196,7 +196,7 @@ pub(super) async fn detail_page(
 }
 
 /// Renders the facts and the actions below the title.
-fn render_summary(request: &PageRequest, state: &State, item: &Resource) -> Markup {
+fn render_summary(request: &PageRequest, state: &State, item: &Resource) -> Html {
     if let Some(credential) = find_credential(state, item) {
         return credential::render_summary(request, state, credential);
     }
@@ -210,7 +210,7 @@ fn render_summary(request: &PageRequest, state: &State, item: &Resource) -> Mark
     }
 }
 
-fn render_configuration(item: &Resource) -> Markup {
+fn render_configuration(item: &Resource) -> Html {
     let non_null = |value: Option<Value>| value.filter(|value| !value.is_null());
     let spec = serde_json::to_value(item.spec.clone().without_deprecated_names()).ok();
     let declaration = html! {
@@ -237,7 +237,7 @@ async fn render_kind_details(
     state: &Arc<State>,
     kind: Kind,
     name: &str,
-) -> Result<Markup, PageError> {
+) -> Result<Html, PageError> {
     let unknown = || PageError::not_found(kind.as_str(), name);
     Ok(match kind {
         Kind::Credential => {
@@ -269,7 +269,7 @@ async fn render_kind_details(
     })
 }
 
-fn render_identity_details(request: &PageRequest, state: &State, identity: &Identity) -> Markup {
+fn render_identity_details(request: &PageRequest, state: &State, identity: &Identity) -> Html {
     let name = identity.name.as_str();
     let lock = state.active_holds().find(
         |hold| matches!(&hold.subject, RevocationSubject::Identity(locked) if *locked == identity.name),
@@ -288,11 +288,11 @@ fn render_identity_details(request: &PageRequest, state: &State, identity: &Iden
 }
 
 /// Renders who placed a hold, when and why.
-fn render_hold(request: &PageRequest, revocation: &Revocation) -> Markup {
+fn render_hold(request: &PageRequest, revocation: &Revocation) -> Html {
     html! { "by " (revocation.by) ", " (render_time(revocation.at.0, request.now)) ": " q { (revocation.reason.describe()) } " (" a href={ "/ui/revocations/" (revocation.id) } { (revocation.id) } ")." }
 }
 
-fn render_check_form(request: &PageRequest, kind: Kind, name: &str) -> Markup {
+fn render_check_form(request: &PageRequest, kind: Kind, name: &str) -> Html {
     change_form(
         request,
         Change::Check,
@@ -302,7 +302,7 @@ fn render_check_form(request: &PageRequest, kind: Kind, name: &str) -> Markup {
 }
 
 /// Renders a schedule's trigger and pause or resume forms. Pausing and resuming redirect back to the current page.
-fn render_schedule_actions(request: &PageRequest, schedule: &Schedule) -> Markup {
+fn render_schedule_actions(request: &PageRequest, schedule: &Schedule) -> Html {
     let name = schedule.name.as_str();
     let back = html! { input type="hidden" name="back" value=(request.path_and_query.split('?').next().unwrap_or_default()); };
     html! {

@@ -6,7 +6,7 @@ use axum::{
     response::{IntoResponse as _, Redirect, Response},
 };
 use document::kind::Kind;
-use maud::{Markup, PreEscaped, html};
+use maud::{Html, html};
 use tonic::Status;
 
 pub(super) use crate::live::{live_region, live_region_with_stage};
@@ -23,7 +23,7 @@ use crate::{
 /// Renders a full page with navigation. For a live refresh, renders only the parts that can change.
 /// If `body` starts with a `div.page-actions`, its buttons are shown next to the title.
 #[expect(clippy::unnecessary_wraps, reason = "handlers return its result directly")]
-pub(super) fn render_page(request: &PageRequest, title: &str, body: &Markup) -> PageResult {
+pub(super) fn render_page(request: &PageRequest, title: &str, body: &Html) -> PageResult {
     let count = menu::attention_count(request);
     let description = describe_page(request.path_and_query.split('?').next().unwrap_or(HOME));
     let body = hide_repeated_caption(description.unwrap_or(title), &hide_repeated_caption(title, body));
@@ -79,9 +79,13 @@ fn describe_page(path: &str) -> Option<&'static str> {
 }
 
 /// Visually hides a table caption that repeats the page title. Screen readers still read it.
-fn hide_repeated_caption(title: &str, body: &Markup) -> Markup {
+fn hide_repeated_caption(title: &str, body: &Html) -> Html {
     let title = html! { (title) }.into_string();
-    PreEscaped(body.0.replace(&format!("<caption>{title}"), &format!("<caption class=\"hidden\">{title}")))
+    Html::from_already_escaped(
+        body.clone()
+            .into_string()
+            .replace(&format!("<caption>{title}"), &format!("<caption class=\"hidden\">{title}")),
+    )
 }
 
 /// The fallback handler for paths that match neither a page nor a gRPC method.

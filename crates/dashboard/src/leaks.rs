@@ -6,13 +6,15 @@ pub(super) mod escalate;
 use api::v1::{self, admin_service_server::AdminService as _};
 use axum::extract::Path;
 use document::{Span, Tone, kind::Kind};
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{name::TargetName, time::Time};
 use node::auth::permission::Action;
 use provider_sdk::target::find_target_kind;
 
 use crate::{
-    components::{badge, link, list_table, object_link, render_message, render_time, resource_link},
+    components::{
+        badge, is_blank, link, list_table, object_link, render_message, render_time, resource_link,
+    },
     error::PageResult,
     forms::capitalize,
     layout::{live_region, render_page},
@@ -88,7 +90,7 @@ pub(super) async fn detail_page(request: PageRequest, Path(id): Path<String>) ->
         h2 { "Timeline" }
         (render_timeline(&leak, request.now))
         h2 { "Details" }
-        dl id="facts" { @for (name, value) in facts.iter().filter(|(_, value)| !value.0.is_empty()) { dt { (name) } dd { (value) } } }
+        dl id="facts" { @for (name, value) in facts.iter().filter(|(_, value)| !is_blank(value)) { dt { (name) } dd { (value) } } }
     };
     render_page(&request, &format!("Leak {}", leak.id), &live_region(&request, &body))
 }
@@ -109,7 +111,7 @@ fn find_remaining_access(request: &PageRequest, leak: &v1::Leak) -> Option<&'sta
     kind.remaining_access()
 }
 
-fn render_escalations(leak: &v1::Leak, now: Time) -> Markup {
+fn render_escalations(leak: &v1::Leak, now: Time) -> Html {
     html! {
         @for step in &leak.escalations {
             div {
@@ -121,7 +123,7 @@ fn render_escalations(leak: &v1::Leak, now: Time) -> Markup {
 }
 
 /// Shows the past events in order, followed by those that are still expected.
-fn render_timeline(leak: &v1::Leak, now: Time) -> Markup {
+fn render_timeline(leak: &v1::Leak, now: Time) -> Html {
     let is_version = leak.secret.as_ref().is_some_and(|secret| secret.kind == "version");
     let mut events = vec![
         ("Leaked", leak.leaked_at_ms, false),
@@ -147,7 +149,7 @@ fn render_timeline(leak: &v1::Leak, now: Time) -> Markup {
     }
 }
 
-fn render_state(leak: &v1::Leak) -> Markup {
+fn render_state(leak: &v1::Leak) -> Html {
     let tone = match leak.state.as_str() {
         "closed" => Tone::Good,
         "responding" => Tone::Warn,
@@ -156,7 +158,7 @@ fn render_state(leak: &v1::Leak) -> Markup {
     badge(tone, &leak.state)
 }
 
-fn render_secret(secret: &v1::LeakedSecret) -> Markup {
+fn render_secret(secret: &v1::LeakedSecret) -> Html {
     html! {
         span { @match secret.kind.as_str() {
             "version" => { (resource_link(Kind::Credential, &secret.name)) ", version " (secret.version) },
@@ -168,7 +170,7 @@ fn render_secret(secret: &v1::LeakedSecret) -> Markup {
     }
 }
 
-fn render_status(secret: &v1::LeakedSecret) -> Markup {
+fn render_status(secret: &v1::LeakedSecret) -> Html {
     let (tone, text) = match secret.status.as_str() {
         "works" => (Tone::Bad, "still works"),
         "refused" => (Tone::Good, "refused"),
@@ -180,6 +182,6 @@ fn render_status(secret: &v1::LeakedSecret) -> Markup {
     } } }
 }
 
-fn render_objects(objects: &[String]) -> Markup {
+fn render_objects(objects: &[String]) -> Html {
     html! { @for (index, object) in objects.iter().enumerate() { @if index > 0 { ", " } (object_link(object)) } }
 }

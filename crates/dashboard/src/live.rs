@@ -10,7 +10,7 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use document::Tone;
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::time::Time;
 use sha2::{Digest as _, Sha256};
 
@@ -31,12 +31,12 @@ const RELATIVE_TIME_TAG: &str = "<time ";
 const MAX_PAGE_BYTES: usize = 64 << 20;
 
 /// Wraps content that is refreshed while the page is open. The script matches rows and sections by their `id`.
-pub(super) fn live_region(request: &PageRequest, body: &Markup) -> Markup {
+pub(super) fn live_region(request: &PageRequest, body: &Html) -> Html {
     live_region_with_stage(request, "", body)
 }
 
 /// Like [`live_region`], but a change of `stage` also refreshes the rest of the page, whose forms depend on the stage.
-pub(super) fn live_region_with_stage(request: &PageRequest, stage: &str, body: &Markup) -> Markup {
+pub(super) fn live_region_with_stage(request: &PageRequest, stage: &str, body: &Html) -> Html {
     html! { @if request.is_post { (body) } @else { div.live data-stage=(stage) { (body) } } }
 }
 
@@ -46,12 +46,12 @@ pub(super) async fn handle_pulse(request: PageRequest) -> Response {
 }
 
 /// Renders the parts outside the content that every refresh updates.
-pub(super) fn render_frame_parts(request: &PageRequest, attention_count: usize) -> Markup {
+pub(super) fn render_frame_parts(request: &PageRequest, attention_count: usize) -> Html {
     html! { (menu::render_attention_count(attention_count)) (render_no_leader_warning(request)) }
 }
 
 /// Renders the time at which the page was loaded. The script updates it from then on.
-pub(super) fn render_status_line(request: &PageRequest) -> Markup {
+pub(super) fn render_status_line(request: &PageRequest) -> Html {
     let timestamp = request.now.to_string();
     let time_of_day = timestamp.get(11..19).unwrap_or_default();
     html! { span.beat id="beat" { "Loaded at " (time_of_day) " UTC" } }
@@ -59,7 +59,7 @@ pub(super) fn render_status_line(request: &PageRequest) -> Markup {
 
 /// Renders the warnings for a page that may be out of date. The script fills in and shows the `silence` element when
 /// the node stops responding.
-pub(super) fn render_connection_warnings(request: &PageRequest) -> Markup {
+pub(super) fn render_connection_warnings(request: &PageRequest) -> Html {
     let (context, state) = (request.context(), request.local_state());
     let view = context.consensus.view();
     let scheme = if context.tls.is_plaintext() { "http" } else { "https" };
@@ -91,7 +91,7 @@ pub(super) fn render_connection_warnings(request: &PageRequest) -> Markup {
 }
 
 /// Renders the warning for a node that cannot reach a leader. Such a node still serves its local state.
-fn render_no_leader_warning(request: &PageRequest) -> Markup {
+fn render_no_leader_warning(request: &PageRequest) -> Html {
     let has_no_leader = request.is_unconfirmed() || request.context().consensus.view().leader.is_none();
     html! {
         p id="cut-off" role="alert" hidden[!has_no_leader] {

@@ -8,7 +8,7 @@ use axum::{
     middleware::Next,
     response::{IntoResponse as _, Redirect, Response},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{access::token::Role, resource::sign_in::SignInFlow};
 use node::{auth::authenticator::AUTHENTICATED, error::CallError, features::people::openid};
 
@@ -177,7 +177,7 @@ fn render_sign_in_form(context: &DashboardContext, status: StatusCode, next: &st
             let next = serde_urlencoded::to_string([("next", next)]).unwrap_or_default();
             (format!("/ui/sign-in/{}?{next}", sign_in.name), sign_in.name.to_string())
         });
-    let body: Markup = html! {
+    let body: Html = html! {
         @if !alert.is_empty() { p role="alert" { (render_message(alert)) } }
         @for (url, name) in providers {
             p { a.button href=(url) { "Sign in with " (name) } }

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use axum::extract::Path;
 use help_pages::{ManualPage, PAGES};
-use maud::{Markup, PreEscaped, html};
+use maud::{Html, html};
 use pulldown_cmark::{Event, HeadingLevel, Options, Parser, Tag, TagEnd};
 
 use crate::{
@@ -45,7 +45,7 @@ pub(super) async fn manual_page(request: PageRequest, Path(path): Path<String>) 
 }
 
 /// Renders a page without its title. Raw HTML is dropped, and links that lead nowhere become plain text.
-fn render_markdown(path: &str, markdown: &str) -> Markup {
+fn render_markdown(path: &str, markdown: &str) -> Html {
     let events: Vec<Event> = Parser::new_ext(markdown, Options::ENABLE_TABLES).collect();
     let (mut kept, mut anchors) = (Vec::new(), HashMap::new());
     let (mut is_in_title, mut is_link_kept) = (false, false);
@@ -80,7 +80,7 @@ fn render_markdown(path: &str, markdown: &str) -> Markup {
     pulldown_cmark::html::push_html(&mut text, kept.into_iter());
     // `tabindex` lets the keyboard scroll a wide block. The page's text is escaped, so these replacements match only tags.
     let text = text.replace("<pre>", "<pre tabindex=\"0\">").replace("<th></th>", "<td></td>");
-    PreEscaped(
+    Html::from_already_escaped(
         text.replace("<table>", "<div class=\"scroll\" tabindex=\"0\"><table>")
             .replace("</table>", "</table></div>"),
     )
@@ -127,13 +127,15 @@ mod tests {
         let markdown = "# Title\n\n<script>alert(1)</script>\n\n<b onclick=x>a</b> [b](javascript:alert(1)) \
                         ![c](https://elsewhere/c.png) [d](../../README.md) `<i>`";
         let expected = "<span id=\"title\"></span>\n<p>a b c d <code>&lt;i&gt;</code></p>\n";
-        assert_eq!(render_markdown("guides/x", markdown).0, expected);
+        assert_eq!(render_markdown("guides/x", markdown).into_string(), expected);
     }
 
     #[test]
     fn every_link_between_pages_leads_to_a_page_and_a_heading() {
-        let rendered: HashMap<&str, String> =
-            PAGES.iter().map(|page| (page.path, render_markdown(page.path, page.text).0)).collect();
+        let rendered: HashMap<&str, String> = PAGES
+            .iter()
+            .map(|page| (page.path, render_markdown(page.path, page.text).into_string()))
+            .collect();
         let mut count = 0;
         for (path, html) in &rendered {
             for rest in html.split("href=\"/ui/manual/").skip(1) {

@@ -4,7 +4,7 @@ mod icons;
 
 use document::kind::Kind;
 pub(super) use icons::render_icon;
-use maud::{Markup, html};
+use maud::{Html, html};
 use node::auth::permission::Action;
 
 use crate::{HOME, causes, filter, forms::capitalize, request::PageRequest};
@@ -56,11 +56,11 @@ impl MenuEntry {
 }
 
 /// Renders the product's name and logo as a link to the home page.
-pub(super) fn render_brand() -> Markup {
+pub(super) fn render_brand() -> Html {
     html! { a.brand href=(HOME) { img src="/ui/icon.svg" alt="" width="24" height="24"; span { "Revolve" } } }
 }
 
-pub(super) fn render_menu(request: &PageRequest, attention_count: usize) -> Markup {
+pub(super) fn render_menu(request: &PageRequest, attention_count: usize) -> Html {
     let is_current = |entry: &MenuEntry| entry.path == request.path() || entry.is_parent_of(request.path());
     let (main, more): (Vec<_>, Vec<_>) = allowed_entries(request).into_iter().partition(MenuEntry::is_main);
     let render_list = |entries: &[MenuEntry]| {
@@ -90,13 +90,13 @@ pub(super) fn render_menu(request: &PageRequest, attention_count: usize) -> Mark
 }
 
 /// Renders the link from a detail page to its list.
-pub(super) fn render_parent_link(request: &PageRequest) -> Markup {
+pub(super) fn render_parent_link(request: &PageRequest) -> Html {
     let parent = allowed_entries(request).into_iter().find(|entry| entry.is_parent_of(request.path()));
     html! { @if let Some(parent) = parent { a.parent href=(parent.path) { (render_icon("back")) (parent.name) } } }
 }
 
 /// Renders the number of causes that need attention.
-pub(super) fn render_attention_count(count: usize) -> Markup {
+pub(super) fn render_attention_count(count: usize) -> Html {
     html! {
         span.n id="count" data-count=(count) hidden[count == 0] {
             span.hidden { ", issues that need attention: " } (count)

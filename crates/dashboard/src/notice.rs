@@ -8,7 +8,7 @@ use axum::{
     response::{IntoResponse as _, Redirect, Response},
 };
 use document::Tone;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{
     DashboardContext, HOME,
@@ -90,7 +90,7 @@ pub(super) fn has_draft(context: &DashboardContext, headers: &HeaderMap) -> bool
 }
 
 /// Returns the notices for this page, and the `Set-Cookie` values that stop them from being shown again.
-pub(super) fn take_notices(request: &PageRequest) -> (Markup, Vec<HeaderValue>) {
+pub(super) fn take_notices(request: &PageRequest) -> (Html, Vec<HeaderValue>) {
     let context = request.context();
     let (accepted, draft) = (cookie_name(context, ACCEPTED_COOKIE), cookie_name(context, DRAFT_COOKIE));
     let change =
@@ -110,7 +110,7 @@ pub(super) fn take_notices(request: &PageRequest) -> (Markup, Vec<HeaderValue>) 
 }
 
 /// Renders the notice for an interrupted form. The script moves the values into the page's own form if it still exists.
-fn render_draft_notice(draft: Option<&FormDraft>) -> Markup {
+fn render_draft_notice(draft: Option<&FormDraft>) -> Html {
     html! {
         div.cause.warn id="draft" {
             p role="alert" {
@@ -122,7 +122,7 @@ fn render_draft_notice(draft: Option<&FormDraft>) -> Markup {
     }
 }
 
-fn render_draft_form(draft: &FormDraft) -> Markup {
+fn render_draft_form(draft: &FormDraft) -> Html {
     let change = draft.action.split('/').find_map(Change::named);
     let (editable, fixed): (Vec<_>, Vec<_>) = draft.fields.iter().partition(|(name, _)| name == "text");
     html! {

@@ -5,7 +5,7 @@
 mod tests;
 
 use document::{Tone, kind::Kind};
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{
     State,
     finding::{Kind as Finding, count_of},
@@ -62,7 +62,7 @@ pub(super) async fn overview_page(request: PageRequest) -> PageResult {
     render_page(&request, "Overview", &body)
 }
 
-fn render_health(request: &PageRequest, state: &State) -> Markup {
+fn render_health(request: &PageRequest, state: &State) -> Html {
     let view = request.context().consensus.view();
     let voters = view.members.iter().filter(|member| member.voter);
     let (voter_count, reachable_count) =
@@ -97,7 +97,7 @@ fn render_health(request: &PageRequest, state: &State) -> Markup {
     }
 }
 
-fn render_totals(request: &PageRequest, summary: &FindingsSummary) -> Markup {
+fn render_totals(request: &PageRequest, summary: &FindingsSummary) -> Html {
     let rotations =
         |state| filter::filtered_url(request, "/ui/rotations", &[("state", state), ("severity", "")]);
     let consumer_causes =
@@ -142,7 +142,7 @@ fn render_totals(request: &PageRequest, summary: &FindingsSummary) -> Markup {
     }
 }
 
-fn render_causes(request: &PageRequest, state: &State, summary: &FindingsSummary) -> Markup {
+fn render_causes(request: &PageRequest, state: &State, summary: &FindingsSummary) -> Html {
     let matching = summary.causes.iter().filter(|cause| filter::matches_severity(request, cause.severity()));
     let urgent: Vec<&FindingCause> = matching.filter(|cause| cause.needs_attention()).collect();
     html! {
@@ -161,7 +161,7 @@ fn render_causes(request: &PageRequest, state: &State, summary: &FindingsSummary
     }
 }
 
-fn render_notices(request: &PageRequest, summary: &FindingsSummary) -> Markup {
+fn render_notices(request: &PageRequest, summary: &FindingsSummary) -> Html {
     let matching = summary.causes.iter().filter(|cause| filter::matches_severity(request, cause.severity()));
     let notices: Vec<&FindingCause> = matching.filter(|cause| !cause.needs_attention()).collect();
     html! {
@@ -179,7 +179,7 @@ fn render_notices(request: &PageRequest, summary: &FindingsSummary) -> Markup {
     }
 }
 
-fn render_in_progress(request: &PageRequest, state: &State, summary: &FindingsSummary) -> Markup {
+fn render_in_progress(request: &PageRequest, state: &State, summary: &FindingsSummary) -> Html {
     let activity = &summary.activity;
     let in_progress = activity.in_progress.iter().take(MAX_ROWS).filter_map(|id| state.rotations().get(id));
     let open = filter::filtered_url(request, "/ui/rotations", &[("state", "open"), ("severity", "")]);
@@ -201,7 +201,7 @@ fn render_in_progress(request: &PageRequest, state: &State, summary: &FindingsSu
     }
 }
 
-fn render_paused_schedules(state: &State, summary: &FindingsSummary) -> Markup {
+fn render_paused_schedules(state: &State, summary: &FindingsSummary) -> Html {
     html! {
         @if !summary.paused_schedules.is_empty() {
             h2 #paused { "Paused" }
@@ -219,7 +219,7 @@ fn render_paused_schedules(state: &State, summary: &FindingsSummary) -> Markup {
     }
 }
 
-fn render_holds(request: &PageRequest, state: &State) -> Markup {
+fn render_holds(request: &PageRequest, state: &State) -> Html {
     let holds = state
         .active_holds()
         .filter(|hold| is_within_limits(request, state, Change::Lift, &hold.id.to_string()));
@@ -240,7 +240,7 @@ fn render_holds(request: &PageRequest, state: &State) -> Markup {
     }
 }
 
-fn render_active_grants(request: &PageRequest, state: &State) -> Markup {
+fn render_active_grants(request: &PageRequest, state: &State) -> Html {
     let open = state.open_jobs().filter_map(|job| match job {
         Job::Grant(id) => state.grants().get(&id),
         Job::Rotation(_) => None,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::State;
 
 use crate::{causes::list_matches, components::foldable_filters, request::PageRequest};
@@ -48,7 +48,7 @@ pub(super) fn token_owners<'a>(request: &PageRequest, state: &'a State) -> &'a [
 }
 
 /// Renders the filter form. `preserved` names the query parameters to carry over as hidden fields.
-pub(super) fn render_form(request: &PageRequest, preserved: &[&str]) -> Markup {
+pub(super) fn render_form(request: &PageRequest, preserved: &[&str]) -> Html {
     let form = html! {
         form.search role="search" aria-label="Filter by owner" {
             @for name in preserved.iter().filter(|name| !request.param(name).is_empty()) {

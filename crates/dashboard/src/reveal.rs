@@ -2,7 +2,7 @@
 
 use api::v1::{self, admin_service_server::AdminService as _};
 use axum::extract::Path;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{
     components::render_time,
@@ -12,7 +12,7 @@ use crate::{
     request::PageRequest,
 };
 
-pub(super) fn render_reveal_form(id: &str) -> Markup {
+pub(super) fn render_reveal_form(id: &str) -> Html {
     html! {
         form id="form-reveal" method="post" action={ "/ui/grants/" (id) "/reveal" } {
             p { "Your login is ready. It is shown only once, and the audit log records that." }

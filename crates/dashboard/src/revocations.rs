@@ -17,7 +17,7 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use document::{Tone, kind::Kind};
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{
     State,
     feed::event::{ReasonCode, Revocation, RevocationSubject},
@@ -114,7 +114,7 @@ fn owners_of<'a>(state: &'a State, subject: &RevocationSubject) -> Vec<&'a str> 
 }
 
 /// Says which version a credential uses now, because the title speaks only of the revoked ones.
-fn render_replacement(state: &State, subject: &RevocationSubject) -> Markup {
+fn render_replacement(state: &State, subject: &RevocationSubject) -> Html {
     let (RevocationSubject::Credential(name) | RevocationSubject::Version(name, _)) = subject else {
         return html! {};
     };
@@ -126,7 +126,7 @@ fn render_replacement(state: &State, subject: &RevocationSubject) -> Markup {
     }
 }
 
-fn render_trusting_verifiers(state: &State, report: &RevocationReport<'_>) -> Markup {
+fn render_trusting_verifiers(state: &State, report: &RevocationReport<'_>) -> Html {
     let mut versions: Vec<_> = report.proof.checks.iter().filter_map(|check| check.version).collect();
     versions.sort_by_key(|version| (&version.credential, version.number));
     versions.dedup();
@@ -142,7 +142,7 @@ fn render_trusting_verifiers(state: &State, report: &RevocationReport<'_>) -> Ma
 }
 
 /// Names the access that a revoked value may still give at each of these targets, although its login is refused.
-fn render_remaining_access<'a>(targets: impl Iterator<Item = &'a Target>) -> Markup {
+fn render_remaining_access<'a>(targets: impl Iterator<Item = &'a Target>) -> Html {
     let notes: BTreeMap<_, _> = targets
         .filter_map(|target| Some((target.name.as_str(), kind_of(target).ok()?.remaining_access()?)))
         .collect();
@@ -159,7 +159,7 @@ fn download_response(content_type: &str, name: &str, content: String) -> Respons
         .into_response()
 }
 
-fn render_report(request: &PageRequest, state: &State, report: &RevocationReport<'_>) -> Markup {
+fn render_report(request: &PageRequest, state: &State, report: &RevocationReport<'_>) -> Html {
     let revocation = report.revocation;
     let versions = report.proof.checks.iter().filter_map(|check| check.version);
     let targets =
@@ -194,7 +194,7 @@ fn render_report(request: &PageRequest, state: &State, report: &RevocationReport
     }
 }
 
-fn render_tiles(report: &RevocationReport<'_>) -> Markup {
+fn render_tiles(report: &RevocationReport<'_>) -> Html {
     let places = report.place_bars();
     let refused = places.iter().filter(|bar| bar.end != BarEnd::Ongoing).count();
     let required: Vec<_> = report.receipts.iter().filter(|receipt| receipt.consumer.required).collect();
@@ -223,7 +223,7 @@ fn render_tiles(report: &RevocationReport<'_>) -> Markup {
     }
 }
 
-fn render_lift_action(request: &PageRequest, revocation: &Revocation) -> Markup {
+fn render_lift_action(request: &PageRequest, revocation: &Revocation) -> Html {
     html! {
         @if revocation.code == ReasonCode::Hold && revocation.lifted.is_none() {
             @if let RevocationSubject::Identity(name) = &revocation.subject {
@@ -235,7 +235,7 @@ fn render_lift_action(request: &PageRequest, revocation: &Revocation) -> Markup 
     }
 }
 
-fn render_checks(report: &RevocationReport<'_>) -> Markup {
+fn render_checks(report: &RevocationReport<'_>) -> Html {
     let checks = &report.proof.checks;
     let rows = html! {
         @for check in checks.iter().take(MAX_ROWS) {
@@ -262,7 +262,7 @@ fn render_checks(report: &RevocationReport<'_>) -> Markup {
     }
 }
 
-fn render_consumers(report: &RevocationReport<'_>) -> Markup {
+fn render_consumers(report: &RevocationReport<'_>) -> Html {
     let (shown, rest) = report.receipts.split_at(report.receipts.len().min(MAX_ROWS));
     let rows = html! {
         @for receipt in shown {

@@ -5,7 +5,7 @@ pub(super) mod progress;
 use api::v1;
 use axum::{extract::Path, http::StatusCode};
 use document::{Tone, kind::Kind, wording};
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{
     State,
     finding::{Severity, count_of},
@@ -22,7 +22,7 @@ use crate::{
     change_kind::Change,
     changes,
     changes::change_button,
-    components::{badge, link, list_table, render_message, render_time, resource_link, table},
+    components::{badge, is_blank, link, list_table, render_message, render_time, resource_link, table},
     error::{PageError, PageResult},
     filter, findings, history,
     layout::{live_region, render_page},
@@ -195,7 +195,7 @@ pub(super) fn render_rotation_table(
     rows: &[v1::Rotation],
     request: &PageRequest,
     has_credential_column: bool,
-) -> Markup {
+) -> Html {
     let rows = html! {
         @for rotation in rows {
             tr id={ "row-" (rotation.id) } {
@@ -224,7 +224,7 @@ fn describe_cause(cause: &str) -> &str {
     }
 }
 
-fn stage_badge(rotation: &v1::Rotation) -> Markup {
+fn stage_badge(rotation: &v1::Rotation) -> Html {
     let tone = match rotation.stage.as_str() {
         "settled" => Tone::Good,
         "quarantined" => Tone::Bad,
@@ -262,7 +262,7 @@ pub(super) async fn detail_page(request: PageRequest, Path(id): Path<String>) ->
     render_page(&request, &format!("Rotation {id}"), &live_region(&request, &body))
 }
 
-fn render_details(request: &PageRequest, state: &State, rotation: &Rotation) -> Markup {
+fn render_details(request: &PageRequest, state: &State, rotation: &Rotation) -> Html {
     let credential = state.credentials().get(&rotation.credential);
     let retry = &rotation.progress.retry;
     let current_failure = if rotation.stage.is_terminal() { None } else { retry.last_failure.as_ref() };
@@ -302,12 +302,12 @@ fn render_details(request: &PageRequest, state: &State, rotation: &Rotation) -> 
 }
 
 /// Renders only the actions that the model would accept from this user.
-fn render_actions(request: &PageRequest, rotation: &Rotation) -> Markup {
+fn render_actions(request: &PageRequest, rotation: &Rotation) -> Html {
     let id = rotation.id.to_string();
     let buttons = html! {
         (change_button(request, Change::Confirm, &id))
         (change_button(request, Change::Retry, &id))
         @if !rotation.is_reverted() && !rotation.completed_stages.contains(RotationStage::Rollback) { (change_button(request, Change::Abort, &id)) }
     };
-    html! { @if !buttons.0.is_empty() { div.actions #actions role="group" aria-label="Actions" { (buttons) } } }
+    html! { @if !is_blank(&buttons) { div.actions #actions role="group" aria-label="Actions" { (buttons) } } }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use axum::http::StatusCode;
 use document::kind::Kind;
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{State, resource::identity::Identity};
 
 use crate::{
@@ -297,7 +297,7 @@ pub(super) fn url_with_params(request: &PageRequest, changed: &[(&str, &str)]) -
 }
 
 /// Renders the search form. `choices` holds the name, label and options of each additional field.
-pub(super) fn render_form(request: &PageRequest, choices: &[(&str, &str, &[&str])]) -> Markup {
+pub(super) fn render_form(request: &PageRequest, choices: &[(&str, &str, &[&str])]) -> Html {
     render_form_with(request, "", choices, &html! {})
 }
 
@@ -306,7 +306,7 @@ pub(super) fn render_resource_form(
     request: &PageRequest,
     kind: Kind,
     choices: &[(&str, &str, &[&str])],
-) -> Markup {
+) -> Html {
     let has_owner = [Kind::Credential, Kind::Identity, Kind::Schedule, Kind::Consumer].contains(&kind);
     let hint = match (kind == Kind::Credential, has_owner) {
         (true, _) => "name, user, owner, target, environment, label=value",
@@ -332,8 +332,8 @@ fn render_form_with(
     request: &PageRequest,
     hint: &str,
     choices: &[(&str, &str, &[&str])],
-    extra_fields: &Markup,
-) -> Markup {
+    extra_fields: &Html,
+) -> Html {
     let form = html! {
         form.search role="search" {
             label.find {
@@ -362,7 +362,7 @@ fn render_form_with(
 }
 
 /// Renders the message shown instead of an empty list.
-pub(super) fn render_empty_message(request: &PageRequest, state: &State, kind: Kind) -> Markup {
+pub(super) fn render_empty_message(request: &PageRequest, state: &State, kind: Kind) -> Html {
     let is_filtered = request.query.iter().any(|(name, value)| !value.is_empty() && name != "done");
     html! {
         @if is_filtered {

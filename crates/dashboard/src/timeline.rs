@@ -8,7 +8,7 @@ mod query;
 mod tests;
 
 use document::{Tone, kind::Kind};
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{State, resource::schedule::DeferredBy, time::Time};
 
 pub(crate) use self::cache::CalendarCache;
@@ -62,7 +62,7 @@ fn calendar_url(request: &PageRequest, query: &CalendarQuery, lane: &str, at: Op
     )
 }
 
-fn render_view_choices(request: &PageRequest, query: &CalendarQuery) -> Markup {
+fn render_view_choices(request: &PageRequest, query: &CalendarQuery) -> Html {
     let choice = |other: CalendarQuery, label: &str| {
         html! { a href=(calendar_url(request, &other, "", None)) aria-current=[(other == *query).then_some("true")] { (label) } }
     };
@@ -84,7 +84,7 @@ fn render_calendar(
     state: &State,
     query: &CalendarQuery,
     calendar: &RotationCalendar,
-) -> Markup {
+) -> Html {
     let now = request.now;
     let rows = if query.selected_column.is_some() { usize::MAX } else { MAX_ROWS };
     html! {
@@ -108,7 +108,7 @@ fn render_calendar(
     }
 }
 
-fn render_schedule_table(caption: &str, list: &ScheduleList, max_rows: usize, now: Time) -> Markup {
+fn render_schedule_table(caption: &str, list: &ScheduleList, max_rows: usize, now: Time) -> Html {
     let rows = html! {
         @for entry in list.rows.iter().take(max_rows) {
             tr {
@@ -130,7 +130,7 @@ fn render_schedule_table(caption: &str, list: &ScheduleList, max_rows: usize, no
 }
 
 /// Renders one deferred rotation per schedule. Those that exceed `maxDelay` come first.
-fn render_deferred_table(list: &ScheduleList, max_rows: usize, now: Time) -> Markup {
+fn render_deferred_table(list: &ScheduleList, max_rows: usize, now: Time) -> Html {
     let rows = html! {
         @for (entry, deferral) in list.rows.iter().filter_map(|entry| Some((entry, entry.deferral.as_ref()?))).take(max_rows) {
             tr {
@@ -158,7 +158,7 @@ fn render_deferred_table(list: &ScheduleList, max_rows: usize, now: Time) -> Mar
     )
 }
 
-fn render_freezes(state: &State, columns: CalendarColumns, now: Time) -> Markup {
+fn render_freezes(state: &State, columns: CalendarColumns, now: Time) -> Html {
     let from = now.max(columns.from);
     let periods = state
         .freezes()
@@ -186,7 +186,7 @@ fn render_freezes(state: &State, columns: CalendarColumns, now: Time) -> Markup 
     )
 }
 
-fn render_windows(calendar: &RotationCalendar) -> Markup {
+fn render_windows(calendar: &RotationCalendar) -> Html {
     let rows = html! {
         @for ((expression, zone), count) in calendar.windows.iter().take(MAX_ROWS) {
             tr { td { code { (expression) } } td { (zone) } td { (count) } }
@@ -203,13 +203,7 @@ fn render_windows(calendar: &RotationCalendar) -> Markup {
 
 /// Renders a table and the number of omitted rows, given that at most `shown` of `total` rows are in `rows`.
 /// The result is empty if `total` is 0.
-fn render_truncated_table(
-    caption: &str,
-    headers: &[&str],
-    rows: &Markup,
-    shown: usize,
-    total: usize,
-) -> Markup {
+fn render_truncated_table(caption: &str, headers: &[&str], rows: &Html, shown: usize, total: usize) -> Html {
     html! {
         @if total > 0 { (table(caption, headers, rows)) }
         @if total > shown { p { "and " (total - shown) " more" } }

@@ -6,7 +6,7 @@ use axum::{
     response::{IntoResponse as _, Redirect},
 };
 use document::{Span, Tone};
-use maud::{Markup, html};
+use maud::{Html, html};
 use node::auth::permission::Action;
 use serde_json::Value;
 
@@ -44,7 +44,7 @@ pub(super) async fn list_page(request: PageRequest) -> PageResult {
     render_page(&request, "Tokens", &body)
 }
 
-fn render_row(request: &PageRequest, token: &v1::Token, may_manage: bool) -> Markup {
+fn render_row(request: &PageRequest, token: &v1::Token, may_manage: bool) -> Html {
     let limits =
         [&token.consumer, &token.identity].into_iter().chain(&token.environments).chain(&token.owners);
     let limits: Vec<&str> = limits.map(String::as_str).filter(|limit| !limit.is_empty()).collect();

@@ -90,7 +90,7 @@ impl ChainEntry for LedgerEntry {
     }
 
     fn encode(&self) -> Vec<u8> {
-        postcard::to_stdvec(self).expect("plain data always encodes into memory")
+        postcard::to_vec(self).expect("plain data always encodes into memory")
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {

@@ -154,7 +154,7 @@ impl SegmentIndex {
     /// Writes the index next to `segment`. It is not synced, because each of its two parts has a checksum.
     pub(crate) fn write(&self, segment: &Path) -> io::Result<()> {
         let mut bytes = Vec::new();
-        for part in [postcard::to_stdvec(&self.info), postcard::to_stdvec(&self.blocks)] {
+        for part in [postcard::to_vec(&self.info), postcard::to_vec(&self.blocks)] {
             let part = part.map_err(io::Error::other)?;
             push_frame(&mut bytes, &[Sha256::digest(&part).as_slice(), &part].concat());
         }

@@ -267,7 +267,7 @@ mod tests {
         let (mut records, _) = chain(2);
         records[1].refused = Some("policy".into());
         for record in records {
-            let encoded = postcard::to_stdvec(&record).unwrap();
+            let encoded = postcard::to_vec(&record).unwrap();
             let text = &encoded[..encoded.len() - 4 * 32];
             let hashes = [&record.before, &record.after, &record.previous];
             assert_eq!(hash_of_encoded(text, hashes), Some(record.expected_hash()));

@@ -80,8 +80,8 @@ mod tests {
         };
         RowRecord {
             table: Identity::TAG,
-            key: postcard::to_stdvec(&identity.name).unwrap(),
-            value: Some(postcard::to_stdvec(&identity).unwrap()),
+            key: postcard::to_vec(&identity.name).unwrap(),
+            value: Some(postcard::to_vec(&identity).unwrap()),
         }
     }
 

@@ -82,8 +82,8 @@ impl StateDigest {
     #[must_use]
     pub fn to_bytes(self) -> [u8; 32] {
         let mut bytes = [0; 32];
-        for (chunk, word) in bytes.chunks_exact_mut(8).zip(self.0) {
-            chunk.copy_from_slice(&word.to_le_bytes());
+        for (chunk, word) in bytes.as_chunks_mut().0.iter_mut().zip(self.0) {
+            *chunk = word.to_le_bytes();
         }
         bytes
     }
@@ -466,7 +466,7 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     if let Ok(encoded) = postcard::to_slice(value, &mut buffer) {
         return encoded.to_vec();
     }
-    postcard::to_stdvec(value).expect("rows are plain data, which postcard always encodes into memory")
+    postcard::to_vec(value).expect("rows are plain data, which postcard always encodes into memory")
 }
 
 #[cfg(test)]

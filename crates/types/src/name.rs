@@ -265,10 +265,10 @@ mod tests {
     #[test]
     fn names_serialize_as_strings_and_are_validated_on_deserialization() {
         let name: TargetName = "orders-db".parse().unwrap();
-        let written = postcard::to_stdvec(&name).unwrap();
-        assert_eq!(written, postcard::to_stdvec("orders-db").unwrap());
+        let written = postcard::to_vec(&name).unwrap();
+        assert_eq!(written, postcard::to_vec("orders-db").unwrap());
         assert_eq!(postcard::from_bytes(&written), Ok(name));
-        let bad = postcard::to_stdvec("Orders DB").unwrap();
+        let bad = postcard::to_vec("Orders DB").unwrap();
         assert!(postcard::from_bytes::<TargetName>(&bad).is_err());
     }
 

@@ -131,7 +131,7 @@ impl BackupWriter {
         let wrapped_key =
             seal::encrypt(&root_key.derive(WRAPPING_LABEL), 0, file_key.as_ref(), KEY_ASSOCIATED_DATA)
                 .map_err(|_| BackupError::Header)?;
-        let header = postcard::to_stdvec(&(BackupHeader { info, prefix, wrapped_key }, root_key.id()))
+        let header = postcard::to_vec(&(BackupHeader { info, prefix, wrapped_key }, root_key.id()))
             .expect("plain data always encodes into memory");
         let mut preamble = MAGIC.to_vec();
         preamble.extend_from_slice(&FORMAT.to_le_bytes());
@@ -181,7 +181,7 @@ pub fn encode(
     let mut rows = rows.peekable();
     loop {
         let chunk = next_chunk(&mut rows).unwrap_or_default();
-        let plaintext = Zeroizing::new(postcard::to_stdvec(&chunk).map_err(io::Error::other)?);
+        let plaintext = Zeroizing::new(postcard::to_vec(&chunk).map_err(io::Error::other)?);
         let is_last = rows.peek().is_none();
         bytes.extend(writer.encrypt_chunk(plaintext, is_last)?);
         if is_last {

@@ -157,7 +157,7 @@ struct RevokedAccess {
 
 async fn keep_busy(deployment: &stage::Deployment, seed: u64, revoked: &mut Vec<RevokedAccess>) {
     let (client, mut interval) = (&deployment.client, tokio::time::interval(Duration::from_millis(250)));
-    for round in 0.. {
+    for round in 0..1_000_000 {
         interval.tick().await;
         for name in [CREDENTIAL, "sessions"] {
             // It is refused while the previous rotation runs.

@@ -22,7 +22,6 @@ mod suite_faults {
     }
 }
 
-#[expect(clippy::print_stdout, reason = "the report is shown when the test fails")]
 async fn assert_linearizable(plan: Plan) {
     let report = chaos::run(plan.clone()).await;
     println!("{report}\n{}", report.log.join("\n"));

@@ -146,7 +146,7 @@ fn start_writers(cluster: &Cluster, writes: &Arc<Writes>) -> JoinSet<()> {
         let writer = writes.writers.fetch_add(1, Ordering::SeqCst);
         writers_guard.spawn(async move {
             let mut name = format!("writer-{writer}-0");
-            for number in 0.. {
+            for number in 0..1_000_000 {
                 let acknowledged = match number % 2 {
                     0 => writes.put(&client, &name, number).await,
                     _ => writes.put(&client, &format!("write-{writer}-{number}"), number).await,

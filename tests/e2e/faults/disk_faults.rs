@@ -237,7 +237,7 @@ impl Fixture {
             self.writers += 1;
             let writer = self.writers;
             writers_guard.spawn(async move {
-                for number in 0.. {
+                for number in 0..1_000_000 {
                     let name = format!("write-{writer}-{number}");
                     if client.apply(apply_request(&name)).await.is_ok() {
                         acknowledged.lock().unwrap().insert(name);

@@ -381,7 +381,6 @@ fn psql(address: SocketAddr, options: &str, password: &str, sql: &str) -> String
 }
 
 /// Returns the error message with which a long query is aborted after `change`.
-#[expect(clippy::print_stdout, reason = "the times are for the reader of the test")]
 async fn abort_message(env: &GateEnv, address: SocketAddr, task: &str, change: impl FnOnce()) -> String {
     let agent = env.connect_agent(address, task).await.unwrap();
     let change = async {

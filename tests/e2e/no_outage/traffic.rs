@@ -103,7 +103,7 @@ impl Traffic {
 }
 
 async fn send_orders(shared: Arc<Shared>, service: Service) {
-    for turn in 0.. {
+    for turn in 0..1_000_000 {
         if let Err(error) = send_order(&shared, service, turn).await {
             let mut failures = fs::File::options().append(true).open(&shared.failures).unwrap();
             failures

@@ -1,5 +1,4 @@
 //! The end-to-end tests of `cargo xtask test`: real clusters with the demo target, and no other server or tool.
-#![expect(clippy::unwrap_used, reason = "test helpers may unwrap, like the tests themselves")]
 
 mod audit_stream;
 mod break_glass;

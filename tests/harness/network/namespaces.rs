@@ -159,7 +159,7 @@ impl Namespaces {
 }
 
 impl Drop for Namespaces {
-    #[expect(clippy::print_stderr, reason = "the test harness captures it and shows it with the failure")]
+    #[allow(clippy::print_stderr, reason = "the test harness captures it and shows it with the failure")]
     fn drop(&mut self) {
         let nodes = (1..=self.nodes).map(|id| self.namespace(id));
         // Deleting a namespace also deletes its links.

@@ -1,5 +1,5 @@
 //! `cargo xtask sim`: many seeds on several threads, or one seed with its whole trace.
-#![expect(clippy::print_stdout, reason = "a tool talks to its terminal")]
+#![allow(clippy::print_stdout, reason = "a tool talks to its terminal")]
 
 use std::{
     process::ExitCode,

@@ -19,8 +19,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use proc_macro2::TokenStream;
-use quote::ToTokens;
-use syn::{FnArg, ImplItem, Item, ItemImpl, Signature, UseTree, Visibility};
+use quote::{ToTokens, quote};
+use syn::{FnArg, ImplItem, Item, ItemImpl, Receiver, ReceiverKind, Signature, UseTree, Visibility};
 
 use super::{Items, macro_rules, proto};
 
@@ -207,7 +207,7 @@ impl Sources {
             if self_ty.to_token_stream().to_string().split(' ').next() != Some(type_name) {
                 continue;
             }
-            members.extend(trait_.iter().map(|(_, path, _)| format!("impl {}", short(path))));
+            members.extend(trait_.iter().map(|(path, _)| format!("impl {}", short(path))));
             for item in items {
                 match item {
                     ImplItem::Fn(it) if is_public(&it.vis) => members.push(describe_signature(&it.sig)),
@@ -247,7 +247,11 @@ fn describe_field(field: &syn::Field) -> String {
 
 fn describe_signature(signature: &Signature) -> String {
     let inputs = signature.inputs.iter().map(|input| match input {
-        FnArg::Receiver(receiver) => short(&receiver.ty),
+        FnArg::Receiver(Receiver { kind: ReceiverKind::Typed(_, ty), .. }) => short(ty),
+        FnArg::Receiver(Receiver { kind: ReceiverKind::Reference(_, lifetime, mutability), .. }) => {
+            short(&quote!(&#lifetime #mutability Self))
+        }
+        FnArg::Receiver(_) => "Self".to_owned(),
         FnArg::Typed(parameter) => short(&parameter.ty),
     });
     let prefix = if signature.asyncness.is_some() { "async " } else { "" };

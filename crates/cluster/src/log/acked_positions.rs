@@ -82,7 +82,7 @@ impl AckedPositions {
         if !self.changed.swap(false, Ordering::Relaxed) {
             return Ok(());
         }
-        let mut bytes = postcard::to_stdvec(&self.all()).map_err(invalid_data)?;
+        let mut bytes = postcard::to_vec(&self.all()).map_err(invalid_data)?;
         let checksum = Sha256::digest(&bytes);
         bytes.extend_from_slice(&checksum);
         write_durably(&self.path, &bytes).inspect_err(|_| self.changed.store(true, Ordering::Relaxed))

@@ -46,8 +46,8 @@ fn encode(position: LogPosition) -> [u8; MARK_BYTES] {
     let (last_term, next_index) = position.last.map_or((0, 0), |(term, index)| (term, index + 1));
     let mut bytes = [0; MARK_BYTES];
     let (body, checksum) = bytes.split_at_mut(BODY_BYTES);
-    for (field, number) in body.chunks_exact_mut(8).zip([position.term, last_term, next_index]) {
-        field.copy_from_slice(&number.to_le_bytes());
+    for (field, number) in body.as_chunks_mut().0.iter_mut().zip([position.term, last_term, next_index]) {
+        *field = number.to_le_bytes();
     }
     checksum.copy_from_slice(&Sha256::digest(&*body));
     bytes
@@ -59,9 +59,8 @@ pub(crate) fn decode(bytes: &[u8; MARK_BYTES]) -> Option<LogPosition> {
     if Sha256::digest(body)[..] != *checksum {
         return None;
     }
-    let mut numbers = body.chunks_exact(8).map(|bytes| bytes.try_into().map(u64::from_le_bytes));
-    let mut number = || numbers.next()?.ok();
-    let (vote_term, last_term, next_index) = (number()?, number()?, number()?);
+    let mut numbers = body.as_chunks().0.iter().copied().map(u64::from_le_bytes);
+    let (vote_term, last_term, next_index) = (numbers.next()?, numbers.next()?, numbers.next()?);
     Some(LogPosition { term: vote_term, last: next_index.checked_sub(1).map(|index| (last_term, index)) })
 }
 

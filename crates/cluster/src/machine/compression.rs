@@ -42,7 +42,7 @@ impl<I: Iterator<Item = RowRecord>> Iterator for RecordLists<I> {
             has_space
         };
         let list: Vec<_> = iter::from_fn(|| self.records.next_if(|record| has_space(record))).collect();
-        let list = postcard::to_stdvec(&list);
+        let list = postcard::to_vec(&list);
         Some(list.map_err(io::Error::other).and_then(|list| compress(&list)))
     }
 }

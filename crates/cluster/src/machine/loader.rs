@@ -146,18 +146,14 @@ mod tests {
             api_access: None,
         };
         // Encode it as a table does, which omits trailing fields that have default values.
-        let mut value = postcard::to_stdvec(&identity).unwrap();
+        let mut value = postcard::to_vec(&identity).unwrap();
         assert_eq!(value.split_off(value.len() - 3), [0, 0, 0]);
-        RowRecord {
-            table: Identity::TAG,
-            key: postcard::to_stdvec(&identity.name).unwrap(),
-            value: Some(value),
-        }
+        RowRecord { table: Identity::TAG, key: postcard::to_vec(&identity.name).unwrap(), value: Some(value) }
     }
 
     fn list(rows: &[RowRecord]) -> RecordList {
         RecordList::from_snapshot_frame(
-            compression::compress(&postcard::to_stdvec(rows).unwrap()).unwrap().into(),
+            compression::compress(&postcard::to_vec(rows).unwrap()).unwrap().into(),
         )
     }
 

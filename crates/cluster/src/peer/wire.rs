@@ -389,7 +389,7 @@ pub(crate) fn write_proposal_result(result: ProposalResult) -> v1::PeerProposeRe
     let result = match result {
         ProposalResult::Committed(outcome, committed_index) => {
             index = committed_index;
-            Message::Outcome(postcard::to_stdvec(&outcome).expect("plain data always encodes into memory"))
+            Message::Outcome(postcard::to_vec(&outcome).expect("plain data always encodes into memory"))
         }
         ProposalResult::NotLeader(leader) => Message::NotLeader(write_not_leader(leader)),
         ProposalResult::Unknown => Message::Unknown(v1::PeerOutcomeUnknown {}),

@@ -30,7 +30,7 @@ impl EncodedPayload {
             Payload::Normal(batch) => Self { tag: TAG_COMMANDS, body: batch.bytes().clone() },
             Payload::Membership(membership) => Self {
                 tag: TAG_MEMBERSHIP,
-                body: postcard::to_stdvec(&MembershipBody(membership.clone()))
+                body: postcard::to_vec(&MembershipBody(membership.clone()))
                     .expect("plain data always encodes into memory")
                     .into(),
             },

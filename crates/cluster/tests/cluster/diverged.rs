@@ -97,12 +97,12 @@ fn tamper_with_store(nodes: &Nodes, node: NodeId, original: &State) -> StateDige
     let (last, _) = db.scan_prefix("l").next_back().unwrap().unwrap();
     let number = u64::from_be_bytes(last[1..9].try_into().unwrap()) + 1;
     let key = [b"l", &number.to_be_bytes()[..], &[0, 0]].concat();
-    let list = postcard::to_stdvec(&[row.unwrap()][..]).unwrap();
+    let list = postcard::to_vec(&[row.unwrap()][..]).unwrap();
     let length = u32::try_from(list.len()).unwrap() | 1 << 31;
     let packed = [&[0][..], &length.to_le_bytes(), &zstd::bulk::compress(&list, 1).unwrap()].concat();
     assert_eq!(db.insert(key, packed).unwrap(), None);
     let mut meta = db.get("m").unwrap().unwrap().to_vec();
-    let encoded = |state: &State| postcard::to_stdvec(&state.digest()).unwrap();
+    let encoded = |state: &State| postcard::to_vec(&state.digest()).unwrap();
     replace(&mut meta, &encoded(original), &encoded(&state));
     db.insert("m", meta).unwrap();
     db.flush().unwrap();

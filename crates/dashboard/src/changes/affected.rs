@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{State, feed::event::RevocationSubject, resource::credential::Credential};
 
 use crate::change_kind::Change;
@@ -10,7 +10,7 @@ use crate::change_kind::Change;
 const MAX_NAMES: usize = 12;
 
 /// Names the consumers and stores of the credentials that `change` affects when it is applied to the objects `names`.
-pub(super) fn render_affected(state: &State, change: Change, names: &[&str]) -> Markup {
+pub(super) fn render_affected(state: &State, change: Change, names: &[&str]) -> Html {
     let credentials: Vec<&Credential> =
         names.iter().flat_map(|name| affected_credentials(state, change, name).unwrap_or_default()).collect();
     if credentials.is_empty() {
@@ -63,7 +63,7 @@ fn affected_credentials<'a>(state: &'a State, change: Change, name: &str) -> Opt
     })
 }
 
-fn render_names(names: &BTreeSet<String>) -> Markup {
+fn render_names(names: &BTreeSet<String>) -> Html {
     html! {
         @for (index, name) in names.iter().take(MAX_NAMES).enumerate() { @if index > 0 { ", " } b { (name) } }
         @if names.len() > MAX_NAMES { " and " (names.len() - MAX_NAMES) " more" }

@@ -3,7 +3,7 @@
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use document::wording;
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{State, feed::event::ReasonCode, level::Level};
 
 use super::{
@@ -32,12 +32,7 @@ fn revocation_kinds(level: Level) -> [(ReasonCode, &'static str); 4] {
 
 /// Renders the form that applies `change` to the object `name`. The result is empty if the change is not possible or
 /// the user may not make it.
-pub(crate) fn change_form(
-    request: &PageRequest,
-    change: Change,
-    name: &str,
-    extra_fields: &Markup,
-) -> Markup {
+pub(crate) fn change_form(request: &PageRequest, change: Change, name: &str, extra_fields: &Html) -> Html {
     let state = request.local_state();
     if !is_offered(request, &state, change, name) {
         return html! {};
@@ -51,7 +46,7 @@ pub(crate) fn change_form(
     if change == Change::Waive {
         // A consumer has one such form for each event, so the hash of the hidden revision keeps the ids distinct.
         let mut hasher = DefaultHasher::new();
-        extra_fields.0.hash(&mut hasher);
+        extra_fields.clone().into_string().hash(&mut hasher);
         id = format!("{id}-{:x}", hasher.finish());
     }
     let (dialog, title) = (format!("dialog-{id}"), format!("{}: {name}", change.label()));
@@ -88,7 +83,7 @@ pub(crate) fn change_form(
 }
 
 /// Renders a form without extra fields.
-pub(crate) fn change_button(request: &PageRequest, change: Change, name: &str) -> Markup {
+pub(crate) fn change_button(request: &PageRequest, change: Change, name: &str) -> Html {
     change_form(request, change, name, &html! {})
 }
 
@@ -100,7 +95,7 @@ pub(super) fn render_confirmation_fields(
     names: &[&str],
     word: &str,
     reason_code: &str,
-) -> Markup {
+) -> Html {
     let confirm_id = format!("sure-{word}");
     let code = if reason_code.is_empty() { ReasonCode::KeyCompromise.as_str() } else { reason_code };
     html! {

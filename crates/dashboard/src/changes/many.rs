@@ -17,7 +17,7 @@ use axum::{
 use document::Tone;
 use futures::future::{BoxFuture, FutureExt as _, Shared, join_all};
 use http_api::problem::ProblemResponse;
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{State, name::TokenName};
 use node::auth::{authenticator::AUTHENTICATED, permission::check_role};
 use v1::admin_service_server::AdminService as _;
@@ -56,7 +56,7 @@ struct BulkReport {
 }
 
 /// Renders a button that opens one confirmation page for all of `names`.
-pub(crate) fn bulk_button(request: &PageRequest, change: Change, names: &[String], label: &str) -> Markup {
+pub(crate) fn bulk_button(request: &PageRequest, change: Change, names: &[String], label: &str) -> Html {
     let state = request.local_state();
     let mut offered =
         names.iter().map(String::as_str).filter(|name| offer::is_offered(request, &state, change, name));
@@ -77,9 +77,9 @@ pub(crate) fn bulk_button(request: &PageRequest, change: Change, names: &[String
 pub(crate) fn bulk_selection_form(
     request: &PageRequest,
     changes: &[Change],
-    select_all: &Markup,
-    rows: &Markup,
-) -> Markup {
+    select_all: &Html,
+    rows: &Html,
+) -> Html {
     html! {
         form.selection method="post" {
             (hidden_fields(request))
@@ -94,7 +94,7 @@ pub(crate) fn bulk_selection_form(
     }
 }
 
-fn hidden_fields(request: &PageRequest) -> Markup {
+fn hidden_fields(request: &PageRequest) -> Html {
     html! {
         input type="hidden" name="many" value="1";
         input type="hidden" name="back" value=(crate::search::url_with_params(request, &[]));
@@ -228,7 +228,7 @@ fn confirmation_page(
 }
 
 /// Renders a link to the object, followed by its credential if that has a different name.
-fn render_object_name(state: &State, change: Change, name: &str) -> Markup {
+fn render_object_name(state: &State, change: Change, name: &str) -> Html {
     let credential = if [Change::Abort, Change::Retry].contains(&change) {
         name.parse().ok().and_then(|id| state.rotations().get(&id)).map(|rotation| &rotation.credential)
     } else if [Change::Trigger, Change::Pause, Change::Resume].contains(&change) {

@@ -1,6 +1,6 @@
 //! Decides whether a change is possible, so that pages do not offer changes that would be refused.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{
     State,
     command::{
@@ -83,7 +83,7 @@ pub(super) fn refusal_reason(
 }
 
 /// Renders the CLI command for a rotation that is waiting for its new value. The dashboard never accepts secrets.
-pub(super) fn render_secret_instructions(state: &State, id: &str) -> Option<Markup> {
+pub(super) fn render_secret_instructions(state: &State, id: &str) -> Option<Html> {
     (pending_manual_step(state, id) == Some(Step::Install)).then(|| {
         html! {
             p {

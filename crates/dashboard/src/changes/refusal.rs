@@ -3,7 +3,7 @@
 
 use axum::http::StatusCode;
 use http_api::problem::ProblemResponse;
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{process::grant::GrantStage, refusal::names_cli_command};
 
 use super::{change_button, object_url, offer, render_confirmation_fields, return_url};
@@ -48,12 +48,12 @@ pub(super) fn refusal_page(
     Ok(page)
 }
 
-pub(super) fn render_reason(problem: ProblemResponse) -> Markup {
+pub(super) fn render_reason(problem: ProblemResponse) -> Html {
     link_ids(&problem.into_document().detail)
 }
 
 /// Renders `text` with each ID linked to its page. Text between backticks becomes code, and gets no links.
-pub(super) fn link_ids(text: &str) -> Markup {
+pub(super) fn link_ids(text: &str) -> Html {
     html! {
         @for (index, part) in text.split('`').enumerate() {
             @if index % 2 == 1 { code { (part) } } @else {
@@ -75,7 +75,7 @@ fn page_for_id(id: &str) -> Option<&'static str> {
     ID_PAGES.into_iter().find(|(prefix, _)| has_prefix(prefix)).map(|(_, page)| page)
 }
 
-fn render_next_step(request: &PageRequest, change: Change, name: &str, problem: ProblemResponse) -> Markup {
+fn render_next_step(request: &PageRequest, change: Change, name: &str, problem: ProblemResponse) -> Html {
     let (status, problem) = (problem.status(), problem.into_document());
     let state = request.local_state();
     let is_decision = [Change::Approve, Change::Deny, Change::Withdraw].contains(&change);
@@ -113,7 +113,7 @@ fn render_next_step(request: &PageRequest, change: Change, name: &str, problem: 
 }
 
 /// Renders the form with the submitted values, except for a field into which the user may have pasted a secret.
-fn render_retry_form(request: &PageRequest, change: Change, form: &FormData) -> Markup {
+fn render_retry_form(request: &PageRequest, change: Change, form: &FormData) -> Html {
     let text_input = |name: &str, label: &str, value: &str| {
         labelled_field(
             name,

@@ -1,7 +1,7 @@
 //! The buttons that lead to the forms, and the mark of resources that come from Git.
 
 use document::kind::Kind;
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{State, command::SetLabels, resource::labels::Labels};
 use node::auth::permission::Action;
 
@@ -15,7 +15,7 @@ fn may_declare(request: &PageRequest, kind: Kind) -> bool {
 }
 
 /// Renders the button beside the title of a list.
-pub(crate) fn render_add_button(request: &PageRequest, kind: Kind) -> Markup {
+pub(crate) fn render_add_button(request: &PageRequest, kind: Kind) -> Html {
     let leads_to_adoption = kind == Kind::Credential && may_adopt(request);
     let url = if leads_to_adoption { "/ui/adopt".to_owned() } else { format!("/ui/new/{kind}") };
     html! {
@@ -24,7 +24,7 @@ pub(crate) fn render_add_button(request: &PageRequest, kind: Kind) -> Markup {
 }
 
 /// Renders the buttons beside the title of a resource's page.
-pub(crate) fn render_edit_buttons(request: &PageRequest, state: &State, kind: Kind, name: &str) -> Markup {
+pub(crate) fn render_edit_buttons(request: &PageRequest, state: &State, kind: Kind, name: &str) -> Html {
     let credential = if kind == Kind::Credential { name.parse().ok() } else { None };
     // This command is never sent. It stands for any edit, because a token's limits apply to labels in the same way.
     let edit = SetLabels { resource: format!("{kind}/{name}"), labels: Labels::default() };
@@ -48,14 +48,14 @@ pub(crate) fn render_edit_buttons(request: &PageRequest, state: &State, kind: Ki
 }
 
 /// Marks a resource in a list if it was applied from Git or Kubernetes.
-pub(crate) fn render_source_badge(state: &State, kind: Kind, name: &str) -> Markup {
+pub(crate) fn render_source_badge(state: &State, kind: Kind, name: &str) -> Html {
     let source = state.source_of(&format!("{kind}/{name}"));
     let origin = if source.starts_with("kubernetes:") { "Kubernetes" } else { "Git" };
     html! { @if !source.is_empty() { " " span.badge.plain title=(source) { (origin) } } }
 }
 
 /// Names the Git file or the custom resource of a resource on its page.
-pub(crate) fn render_source(state: &State, kind: Kind, name: &str) -> Markup {
+pub(crate) fn render_source(state: &State, kind: Kind, name: &str) -> Html {
     let source = state.source_of(&format!("{kind}/{name}"));
     html! {
         @if !source.is_empty() {

@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 use http_api::problem::ProblemResponse;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Status;
 
 use crate::components::render_message;
@@ -45,7 +45,7 @@ impl FormError {
             && document::quoted_names(&self.message).any(|quoted| input.ends_with(&normalize(quoted)))
     }
 
-    pub(crate) fn render(&self) -> Markup {
+    pub(crate) fn render(&self) -> Html {
         html! {
             div.callout.error role="alert" {
                 p { (render_message(&super::capitalize(&self.message))) }

@@ -1,7 +1,7 @@
 //! The first step of a form: the choice of a kind of target, store or notification.
 
 use document::kind::Kind;
-use maud::{Markup, html};
+use maud::{Html, html};
 use provider_sdk::{is_builtin_kind, params::KindDescription};
 
 use crate::components::render_message;
@@ -17,7 +17,7 @@ const TARGET_GROUPS: [(&str, &[&str]); 3] = [
 ];
 
 /// Each link is `url_prefix` followed by the provider's name. The page's script filters them.
-pub(crate) fn render_choice(kind: Kind, url_prefix: &str, providers: &[&KindDescription]) -> Markup {
+pub(crate) fn render_choice(kind: Kind, url_prefix: &str, providers: &[&KindDescription]) -> Html {
     let position =
         |provider: &KindDescription| (kind == Kind::Target).then(|| target_position(provider.name));
     let group_of = |provider: &KindDescription| position(provider).map(|(_, group)| group);

@@ -2,7 +2,7 @@
 
 use api::v1::{self, admin_service_server::AdminService as _};
 use document::{Change, Resource, Tone};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Value, json};
 use similar::{ChangeTag, TextDiff};
 
@@ -43,7 +43,7 @@ fn drop_nulls(value: &mut Value) {
     }
 }
 
-pub(crate) fn render_plan(changes: &[Change]) -> Markup {
+pub(crate) fn render_plan(changes: &[Change]) -> Html {
     html! {
         h2 { "Plan" }
         @for change in changes {
@@ -66,7 +66,7 @@ pub(crate) fn render_plan(changes: &[Change]) -> Markup {
     }
 }
 
-fn render_diff(change: &Change) -> Markup {
+fn render_diff(change: &Change) -> Html {
     let [before, after] = [&change.before, &change.after]
         .map(|resource| resource.as_ref().map(|it| to_yaml(&declaration_of(it))).unwrap_or_default());
     let diff = TextDiff::from_lines(&before, &after);
@@ -84,6 +84,6 @@ fn render_diff(change: &Change) -> Markup {
 }
 
 /// Renders text that users copy. It can take the focus, so that it can be scrolled with the keyboard.
-pub(crate) fn render_code(text: &str) -> Markup {
+pub(crate) fn render_code(text: &str) -> Html {
     html! { pre tabindex="0" { code { (text) } } }
 }

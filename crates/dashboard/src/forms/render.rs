@@ -1,6 +1,6 @@
 //! Renders forms. They need no scripts, and they stay outside live regions, so a refresh never touches them.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{
     error::FormError,
@@ -8,7 +8,12 @@ use super::{
     secrets::{SECRET_PREFIX, Secrets},
     values::{FormValues, filled_lines},
 };
-use crate::{components::render_message, error::PageResult, layout::render_page, request::PageRequest};
+use crate::{
+    components::{is_blank, render_message},
+    error::PageResult,
+    layout::render_page,
+    request::PageRequest,
+};
 
 /// The number of empty rows that a list offers.
 const SPARE_ROWS: usize = 2;
@@ -30,7 +35,7 @@ impl FormState {
     }
 
     /// Renders a page with the error above `body`, and with the error's status.
-    pub(crate) fn render_page(&self, request: &PageRequest, title: &str, body: &Markup) -> PageResult {
+    pub(crate) fn render_page(&self, request: &PageRequest, title: &str, body: &Html) -> PageResult {
         let body = html! { @if let Some(error) = &self.error { (error.render()) } (body) };
         let mut page = render_page(request, title, &body)?;
         if let Some(error) = &self.error {
@@ -45,8 +50,8 @@ impl FormState {
         request: &PageRequest,
         fields: &[Field],
         hidden: &[&str],
-        actions: &Markup,
-    ) -> Markup {
+        actions: &Html,
+    ) -> Html {
         let (common, advanced): (Vec<_>, Vec<_>) = fields.iter().partition(|field| field.is_common);
         let advanced = html! { @for field in advanced { (self.render_field(field, "", false)) } };
         html! {
@@ -54,7 +59,7 @@ impl FormState {
                 @for name in hidden { input type="hidden" name=(name) value=(self.values.get(name)); }
                 input type="hidden" name="held" value=(self.secrets.hold(request));
                 @for field in common { (self.render_field(field, "", true)) }
-                @if !advanced.0.is_empty() {
+                @if !is_blank(&advanced) {
                     details open[has_error(&advanced)] { summary { "Advanced" } (advanced) }
                 }
                 div.form-actions { (actions) }
@@ -63,7 +68,7 @@ impl FormState {
     }
 
     /// Renders the form below a preview, which passes on everything that was entered.
-    pub(crate) fn render_confirmation(&self, request: &PageRequest, actions: &Markup) -> Markup {
+    pub(crate) fn render_confirmation(&self, request: &PageRequest, actions: &Html) -> Html {
         html! {
             form.form method="post" action=(request.path()) {
                 @for (name, text) in self.values.iter() { input type="hidden" name=(name) value=(text); }
@@ -74,7 +79,7 @@ impl FormState {
     }
 
     /// `may_require` is false inside an optional group, row or section, where the browser must not insist on a value.
-    fn render_field(&self, field: &Field, prefix: &str, may_require: bool) -> Markup {
+    fn render_field(&self, field: &Field, prefix: &str, may_require: bool) -> Html {
         let (name, is_required) = (field.input_name(prefix), may_require && field.is_required);
         let needs_input = is_required && self.secrets.get(&name).is_none();
         let error = self.error.as_ref().filter(|error| error.concerns(&name));
@@ -93,7 +98,7 @@ impl FormState {
         };
         let secret_name = format!("{SECRET_PREFIX}{name}");
         let secret = Input { text: "", is_required: needs_input && !self.is_edit, ..input };
-        let fieldset = |content: Markup| html! { fieldset { legend { (field.label) } (notes) (content) } };
+        let fieldset = |content: Html| html! { fieldset { legend { (field.label) } (notes) (content) } };
         let control = match &field.control {
             Control::Group(members) => return fieldset(self.render_members(members, &name, is_required)),
             Control::Rows(members) => return fieldset(self.render_rows(field, members, &name)),
@@ -116,11 +121,11 @@ impl FormState {
         }
     }
 
-    fn render_members(&self, members: &[Field], name: &str, may_require: bool) -> Markup {
+    fn render_members(&self, members: &[Field], name: &str, may_require: bool) -> Html {
         html! { @for member in members { (self.render_field(member, &format!("{name}."), may_require)) } }
     }
 
-    fn render_rows(&self, field: &Field, members: &[Field], name: &str) -> Markup {
+    fn render_rows(&self, field: &Field, members: &[Field], name: &str) -> Html {
         let count = self.values.row_count(name);
         html! {
             @for index in 0..count + SPARE_ROWS {
@@ -162,8 +167,8 @@ impl FormState {
 }
 
 /// Whether a rendered field shows an error. User input is escaped, so it cannot match this markup.
-fn has_error(fields: &Markup) -> bool {
-    fields.0.contains("<p class=\"field-error\">")
+fn has_error(fields: &Html) -> bool {
+    fields.clone().into_string().contains("<p class=\"field-error\">")
 }
 
 #[derive(Clone, Copy)]
@@ -175,7 +180,7 @@ struct Input<'a> {
 }
 
 impl Input<'_> {
-    fn line(self, input_type: &str, submitted_as: &str, default: &str) -> Markup {
+    fn line(self, input_type: &str, submitted_as: &str, default: &str) -> Html {
         html! {
             input id=(self.name) name=(submitted_as) type=(input_type) value=(self.text) required[self.is_required]
                 placeholder=[(!default.is_empty()).then_some(default)] spellcheck="false"
@@ -184,7 +189,7 @@ impl Input<'_> {
         }
     }
 
-    fn text_area(self, submitted_as: &str) -> Markup {
+    fn text_area(self, submitted_as: &str) -> Html {
         html! {
             textarea id=(self.name) name=(submitted_as) rows=(self.text.lines().count().clamp(2, 20))
                 required[self.is_required] spellcheck="false"
@@ -192,7 +197,7 @@ impl Input<'_> {
         }
     }
 
-    fn select<'a>(self, choices: impl Iterator<Item = &'a str>, default: &str) -> Markup {
+    fn select<'a>(self, choices: impl Iterator<Item = &'a str>, default: &str) -> Html {
         let choices: Vec<&str> = choices.collect();
         html! {
             select id=(self.name) name=(self.name) required[self.is_required]
@@ -208,7 +213,7 @@ impl Input<'_> {
         }
     }
 
-    fn checkboxes(self, choices: &[String]) -> Markup {
+    fn checkboxes(self, choices: &[String]) -> Html {
         let chosen: Vec<&str> = filled_lines(self.text).collect();
         // The chosen ones come first and in their stored order, so that submitting them again changes nothing.
         let others = choices.iter().map(String::as_str).filter(|choice| !chosen.contains(choice));

@@ -7,7 +7,7 @@ use std::{
 };
 
 use document::Tone;
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{
     State,
     finding::Kind,
@@ -73,7 +73,7 @@ pub(super) async fn find_tenants(
     .await
 }
 
-pub(super) fn render_names(names: &BTreeSet<String>) -> Markup {
+pub(super) fn render_names(names: &BTreeSet<String>) -> Html {
     html! {
         @if names.is_empty() { "unknown" }
         (names.iter().take(MAX_NAMES).map(String::as_str).collect::<Vec<_>>().join(", "))
@@ -87,7 +87,7 @@ pub(super) async fn render_context(
     state: &Arc<State>,
     grant: &Grant,
     may_decide: bool,
-) -> Result<Markup, PageError> {
+) -> Result<Html, PageError> {
     let tenants = find_tenants(request, state, [grant.target.clone()].into()).await?.remove(&grant.target);
     let object = format!("target/{}/{}", grant.target, grant.role);
     let privilege_finding = state
@@ -112,7 +112,7 @@ pub(super) async fn render_context(
     })
 }
 
-fn render_rights(status: RightsStatus) -> Markup {
+fn render_rights(status: RightsStatus) -> Html {
     html! {
         @match status {
             RightsStatus::Pending => "Loading the privileges from the target.",
@@ -127,7 +127,7 @@ fn render_rights(status: RightsStatus) -> Markup {
     }
 }
 
-fn render_earlier_grants(request: &PageRequest, state: &State, row: &Grant) -> Markup {
+fn render_earlier_grants(request: &PageRequest, state: &State, row: &Grant) -> Html {
     let before = state.grants().range(..row.id).rev().map(|(_, grant)| grant);
     let previous: Vec<&Grant> =
         before.filter(|grant| state.is_same_person(&grant.requester, &row.requester)).collect();

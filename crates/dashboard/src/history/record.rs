@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use document::{Tone, kind::Kind};
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{
     State,
     access::token::Role,
@@ -119,7 +119,7 @@ pub(crate) fn describe_object(state: &State, object: &str) -> Option<String> {
 }
 
 /// Renders the record's action and its object.
-pub(crate) fn render_action(state: &State, record: &AuditRecord) -> Markup {
+pub(crate) fn render_action(state: &State, record: &AuditRecord) -> Html {
     html! {
         @if let Some(code) = &record.refused { (badge(Tone::Bad, &format!("refused: {code}"))) " " }
         (action_phrase(record)) " "
@@ -132,7 +132,7 @@ pub(crate) fn render_action(state: &State, record: &AuditRecord) -> Markup {
 }
 
 /// Renders a record's detail text, linking the IDs of rotations, revocations, grants and leaks.
-pub(crate) fn render_detail(state: &State, text: &str) -> Markup {
+pub(crate) fn render_detail(state: &State, text: &str) -> Html {
     let is_separator = |c: char| !c.is_alphanumeric() && c != '-';
     let page = |word: &str| {
         let kind = match word.split_once('-')?.0 {

@@ -1,7 +1,7 @@
 //! The detail page of a consumer: its health, its outstanding events and the available actions.
 
 use document::{consumer::health_label, kind::Kind};
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{
     State,
     features::consumer_health::ConsumerHealth,
@@ -20,16 +20,16 @@ use crate::{
     rotations::progress::render_names,
 };
 
-pub(super) fn render_health(state: &State, consumer: &Consumer, now: Time) -> Markup {
+pub(super) fn render_health(state: &State, consumer: &Consumer, now: Time) -> Html {
     health_badge(ConsumerHealth::of_consumer(state, consumer, now))
 }
 
-fn health_badge(health: ConsumerHealth) -> Markup {
+fn health_badge(health: ConsumerHealth) -> Html {
     let (text, tone) = health_label(health);
     badge(tone, text)
 }
 
-pub(super) fn render_summary(request: &PageRequest, state: &State, consumer: &Consumer) -> Markup {
+pub(super) fn render_summary(request: &PageRequest, state: &State, consumer: &Consumer) -> Html {
     let is_subscribed = |row: &&Credential| consumer.subscription.covers_credential(&row.name, &row.target);
     let credentials = state.credentials().values().filter(is_subscribed);
     let credentials: Vec<String> = credentials.map(|row| row.name.to_string()).collect();
@@ -51,7 +51,7 @@ pub(super) fn render_summary(request: &PageRequest, state: &State, consumer: &Co
     }
 }
 
-pub(super) fn render_details(request: &PageRequest, state: &State, consumer: &Consumer) -> Markup {
+pub(super) fn render_details(request: &PageRequest, state: &State, consumer: &Consumer) -> Html {
     let name = consumer.name.as_str();
     let mut outstanding: Vec<&Event> = state.outstanding_events(consumer).collect();
     // The worst status comes first. Within a status, the events of revocations come first.
@@ -116,7 +116,7 @@ pub(super) fn render_details(request: &PageRequest, state: &State, consumer: &Co
     }
 }
 
-fn render_event_subject(event: &Event) -> Markup {
+fn render_event_subject(event: &Event) -> Html {
     html! {
         div {
             (capitalize(&event.kind.as_str().replace('-', " "))) ": "

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use api::v1;
 use document::{FromRow, credential_health::CredentialHealthIndex, kind::Kind};
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{
     State,
     evidence::RefusalExceptions,
@@ -29,7 +29,7 @@ use crate::{
 const DEFAULT_ROWS: usize = 5;
 const MAX_VERSIONS: usize = 200;
 
-pub(super) fn render_summary(request: &PageRequest, state: &State, credential: &Credential) -> Markup {
+pub(super) fn render_summary(request: &PageRequest, state: &State, credential: &Credential) -> Html {
     let schedule = state.schedule_of(&credential.name);
     let holds = state.active_holds().filter(|hold| match &hold.subject {
         RevocationSubject::Credential(name) | RevocationSubject::Version(name, _) => *name == credential.name,
@@ -81,7 +81,7 @@ pub(super) async fn render_details(
     request: &PageRequest,
     state: &Arc<State>,
     credential: &Credential,
-) -> Result<Markup, PageError> {
+) -> Result<Html, PageError> {
     let (row, now) = (credential.clone(), request.now);
     let (map, recent, more) = search::scan_state(state, move |state| {
         let rotations: Vec<_> =
@@ -110,7 +110,7 @@ fn render_earlier_versions(
     state: &State,
     credential: &Credential,
     pictured: &[u32],
-) -> Markup {
+) -> Html {
     let show_all = request.param("versions") == "all";
     let limit = if show_all { MAX_VERSIONS } else { DEFAULT_ROWS };
     let earlier = || state.versions_of(&credential.name).rev().filter(|it| !pictured.contains(&it.number));
@@ -135,7 +135,7 @@ fn render_earlier_versions(
     }
 }
 
-fn render_end(version: &Version, now: Time) -> Markup {
+fn render_end(version: &Version, now: Time) -> Html {
     html! {
         @match (version.refused, RefusalExceptions::from_places(&version.places)) {
             (Some(at), _) => span { "refused " (render_time(at.0, now)) },

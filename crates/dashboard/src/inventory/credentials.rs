@@ -7,7 +7,7 @@ use document::{
     credential_health::{self, CredentialHealth, CredentialHealthIndex},
     kind::Kind,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{
     State,
     name::CredentialName,
@@ -91,7 +91,7 @@ pub(super) async fn render_embedded_list(
     state: &Arc<State>,
     kind: Kind,
     name: &str,
-) -> Result<Markup, PageError> {
+) -> Result<Html, PageError> {
     let filter = SearchFilter::for_parent(request, state, kind, name);
     let window = PageWindow { skip: 0, after: String::new(), take: MAX_EMBEDDED_ROWS };
     let now = request.now;
@@ -114,7 +114,7 @@ pub(super) async fn render_embedded_list(
 }
 
 /// Renders a column's header as a link that sorts by it, or reverses the order if the list is already sorted by it.
-fn render_sorting_header(request: &PageRequest, label: &str, column: SortColumn, order: SortOrder) -> Markup {
+fn render_sorting_header(request: &PageRequest, label: &str, column: SortColumn, order: SortOrder) -> Html {
     let (is_current, name) = (column == order.column, column.as_str());
     let next = if is_current && !order.is_reversed { format!("-{name}") } else { name.to_owned() };
     let (direction, arrow) = if order.is_reversed { ("descending", " ↑") } else { ("ascending", " ↓") };
@@ -128,7 +128,7 @@ fn render_sorting_header(request: &PageRequest, label: &str, column: SortColumn,
 }
 
 /// Wraps the table in a form with bulk actions for the selected rows.
-fn render_selection_form(request: &PageRequest, found: &CredentialMatches, table: &Markup) -> Markup {
+fn render_selection_form(request: &PageRequest, found: &CredentialMatches, table: &Html) -> Html {
     let has_all_matches = found.names.len() == found.total;
     let names: Vec<&str> = found
         .names
@@ -146,7 +146,7 @@ fn render_selection_form(request: &PageRequest, found: &CredentialMatches, table
     changes::bulk_selection_form(request, &offered, &select_all, table)
 }
 
-fn render_pagination(request: &PageRequest, found: &CredentialMatches, shown: usize) -> Markup {
+fn render_pagination(request: &PageRequest, found: &CredentialMatches, shown: usize) -> Html {
     let (end, page_url) =
         (found.skipped + shown, |from: usize| url_with_params(request, &[("from", &from.to_string())]));
     html! {
@@ -167,7 +167,7 @@ fn render_table(
     names: &[CredentialName],
     order: Option<SortOrder>,
     has_checkboxes: bool,
-) -> Markup {
+) -> Html {
     let health = CredentialHealthIndex::new(state, request.now);
     let rows = html! {
         @for credential in names.iter().filter_map(|name| state.credentials().get(name)) {
@@ -202,13 +202,13 @@ fn render_table(
     html! { div.list.credentials { (table_with_header_cells("Credentials and their schedules", &headers, &header_cells, &rows)) } }
 }
 
-pub(super) fn render_health(health: CredentialHealth) -> Markup {
+pub(super) fn render_health(health: CredentialHealth) -> Html {
     let (text, tone) = credential_health::label(health);
     badge(tone, text)
 }
 
 /// Renders the age of the current version beside the interval of its schedule.
-pub(super) fn render_age(state: &State, credential: &Credential, now: Time) -> Markup {
+pub(super) fn render_age(state: &State, credential: &Credential, now: Time) -> Html {
     let version =
         credential.current.and_then(|number| state.versions().get(&(credential.name.clone(), number)));
     let Some(version) = version else { return html! { "–" } };
@@ -237,7 +237,7 @@ fn round_down(span: Span) -> Span {
     Span(span.0 - span.0 % unit.0)
 }
 
-pub(super) fn render_next_rotation(state: &State, schedule: Option<&Schedule>, now: Time) -> Markup {
+pub(super) fn render_next_rotation(state: &State, schedule: Option<&Schedule>, now: Time) -> Html {
     html! {
         @match schedule {
             None => "no schedule",
@@ -248,7 +248,7 @@ pub(super) fn render_next_rotation(state: &State, schedule: Option<&Schedule>, n
     }
 }
 
-fn render_consumer_count(state: &State, credential: &Credential) -> Markup {
+fn render_consumer_count(state: &State, credential: &Credential) -> Html {
     let rotation = credential.rotation.and_then(|id| state.rotations().get(&id));
     let (switched, pending) = rotation.map_or((0, 0), |rotation| {
         let awaited = Vec::from_iter(state.awaited_consumers(rotation).map(|consumer| &consumer.name));

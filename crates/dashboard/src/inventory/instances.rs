@@ -5,7 +5,7 @@ use document::{
     instance::{InstanceCondition, instance_conditions},
     kind::Kind,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{
     State,
     feed::rollout::{HaltCause, HaltingInstance},
@@ -24,7 +24,7 @@ use crate::{
 const MAX_INSTANCES: usize = 100;
 
 /// Says for each rotation that waits for the consumer what has to happen next.
-pub(super) fn render_rollouts(request: &PageRequest, state: &State, consumer: &Consumer) -> Markup {
+pub(super) fn render_rollouts(request: &PageRequest, state: &State, consumer: &Consumer) -> Html {
     let open = state.open_jobs().filter_map(|job| match job {
         Job::Rotation(id) => state.rotations().get(&id),
         Job::Grant(_) => None,
@@ -49,7 +49,7 @@ pub(super) fn render_rollouts(request: &PageRequest, state: &State, consumer: &C
     }
 }
 
-fn render_wait(state: &State, consumer: &Consumer, rotation: &Rotation, now: Time) -> Markup {
+fn render_wait(state: &State, consumer: &Consumer, rotation: &Rotation, now: Time) -> Html {
     let mut halting = state.halting_instances(rotation, now);
     halting.retain(|instance| instance.consumer.name == consumer.name);
     let revision = state.awaited_revision(rotation, consumer);
@@ -78,7 +78,7 @@ fn render_wait(state: &State, consumer: &Consumer, rotation: &Rotation, now: Tim
     }
 }
 
-fn render_halt(instance: &HaltingInstance<'_>) -> Markup {
+fn render_halt(instance: &HaltingInstance<'_>) -> Html {
     html! {
         "The rollout has halted, because "
         @if instance.name.is_empty() { "the application " } @else { code { (instance.name) } " " }
@@ -96,7 +96,7 @@ fn render_halt(instance: &HaltingInstance<'_>) -> Markup {
 }
 
 /// Lists the instances, with those that have a problem first.
-pub(super) fn render_instances(request: &PageRequest, state: &State, consumer: &Consumer) -> Markup {
+pub(super) fn render_instances(request: &PageRequest, state: &State, consumer: &Consumer) -> Html {
     let mut instances = instance_conditions(state, consumer, request.now);
     if instances.is_empty() && consumer.channel.has_server_cursor() {
         return html! {};
@@ -122,7 +122,7 @@ pub(super) fn render_instances(request: &PageRequest, state: &State, consumer: &
     }
 }
 
-fn render_row(instance: &InstanceCondition<'_>, has_details: bool, now: Time) -> Markup {
+fn render_row(instance: &InstanceCondition<'_>, has_details: bool, now: Time) -> Html {
     let row = instance.row;
     html! {
         tr id={ "instance-" (instance.name) } {

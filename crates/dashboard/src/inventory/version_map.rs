@@ -1,7 +1,7 @@
 //! The picture on a credential's page. Each row links a version to its holders and to what its target last answered.
 
 use document::{TestResult, Tone, evidence, wording};
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{
     State,
     process::{
@@ -36,7 +36,7 @@ struct TargetAnswer {
 }
 
 pub(crate) struct VersionMap {
-    pub(crate) picture: Markup,
+    pub(crate) picture: Html,
     /// The numbers of the versions in the picture.
     pub(super) versions: Vec<u32>,
 }
@@ -89,7 +89,7 @@ pub(crate) fn render_map(
     VersionMap { picture, versions: versions.iter().map(|version| version.number).collect() }
 }
 
-fn render_version_facts(version: &Version, now: Time) -> Markup {
+fn render_version_facts(version: &Version, now: Time) -> Html {
     let seen_in_use = version.evidence.as_ref().and_then(|evidence| evidence.seen_in_use);
     let has_expired = version.times.expires.is_some_and(|at| at <= now);
     let while_live = [
@@ -117,7 +117,7 @@ fn describe_state(state: &State, credential: &Credential, version: &Version) -> 
     }
 }
 
-fn render_holders(holders: &[&VersionHolder<'_>], now: Time) -> Markup {
+fn render_holders(holders: &[&VersionHolder<'_>], now: Time) -> Html {
     html! {
         ul.holders aria-label="Applications and stores" {
             @for VersionHolder { kind, name, parts, status } in holders.iter().take(MAX_ITEMS) {
@@ -136,7 +136,7 @@ fn render_holders(holders: &[&VersionHolder<'_>], now: Time) -> Markup {
     }
 }
 
-fn render_answers(credential: &Credential, answers: &[TargetAnswer], now: Time) -> Markup {
+fn render_answers(credential: &Credential, answers: &[TargetAnswer], now: Time) -> Html {
     html! {
         ul.answers aria-label="Last test at the target" {
             @for answer in answers.iter().take(MAX_ITEMS) {

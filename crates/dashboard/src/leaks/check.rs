@@ -10,7 +10,7 @@ use axum::{
 };
 use http_api::leaks::{CheckedReport, LeakLookup, MatchedValue, REPORT_BODIES};
 use leak::{NEVER_SEARCHED, Report};
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::name::TokenName;
 use multer::Multipart;
 use node::auth::permission::Action;
@@ -147,7 +147,7 @@ impl LeakForm {
 }
 
 /// Spell checking is off, because some browsers send the text to a server for it.
-fn render_form() -> Markup {
+fn render_form() -> Html {
     html! {
         form.form method="post" action=(PATH) enctype="multipart/form-data" autocomplete="off" spellcheck="false" {
             div.field {
@@ -198,7 +198,7 @@ fn matches_page(request: &PageRequest, checked: CheckedReport, error: Option<For
     respond(request, "Review the matches", error, &body)
 }
 
-pub(super) fn render_choices(cancel_path: &str) -> Markup {
+pub(super) fn render_choices(cancel_path: &str) -> Html {
     html! {
         p { b { "Replace first" } " lets the consumers switch to a new version, and revokes the leaked one at its deadline at the latest. Leases, grants and tokens are revoked at once." }
         p { b { "Revoke now" } " revokes it at once and then replaces it. Logins fail until the consumers have switched. Neither can be undone." }
@@ -211,7 +211,7 @@ pub(super) fn render_choices(cancel_path: &str) -> Markup {
 }
 
 /// Secrets that share a value are revoked together, so only the first has a checkbox.
-fn render_match(index: usize, matched: &MatchedValue) -> Markup {
+fn render_match(index: usize, matched: &MatchedValue) -> Html {
     html! {
         @for (position, secret) in matched.secrets.iter().enumerate() {
             tr {
@@ -229,7 +229,7 @@ fn render_match(index: usize, matched: &MatchedValue) -> Markup {
     }
 }
 
-fn render_warnings(checked: &CheckedReport) -> Markup {
+fn render_warnings(checked: &CheckedReport) -> Html {
     html! {
         @for warning in &checked.warnings { div.callout.warning { p { (render_message(&capitalize(warning))) "." } } }
         p.hint { "Searched " (checked.searched) "." @for limit in &checked.limits { " " (capitalize(limit)) "." } }
@@ -248,7 +248,7 @@ pub(super) fn respond(
     request: &PageRequest,
     title: &str,
     error: Option<FormError>,
-    body: &Markup,
+    body: &Html,
 ) -> PageResult {
     FormState { error, ..FormState::default() }.render_page(request, title, body)
 }

@@ -1,9 +1,9 @@
 //! The icons of the pages. They are inline, because the content security policy forbids `data:` URLs.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// Renders the icon of the page whose path ends in `segment`. A page without an icon of its own gets a box.
-pub(crate) fn render_icon(segment: &str) -> Markup {
+pub(crate) fn render_icon(segment: &str) -> Html {
     let outline = match segment {
         "menu" => "M3 5h14M3 10h14M3 15h14",
         "more" => "M5 8l5 5 5-5",

@@ -2,7 +2,7 @@
 //! style sheet. On the page, CSS classes override them.
 
 use document::Tone;
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::time::{Span, Time};
 
 use super::report::{BarEnd, ChartBar, RevocationReport, sanitize_line};
@@ -32,7 +32,7 @@ const GRID_COLOUR: &str = "#d5dbe3";
 const FONT: &str = "system-ui, sans-serif";
 
 /// Renders the chart for embedding in the page.
-pub(super) fn render_inline(report: &RevocationReport<'_>) -> Markup {
+pub(super) fn render_inline(report: &RevocationReport<'_>) -> Html {
     let (chart, height) = render_shapes(report);
     html! {
         svg.picture role="img" aria-label={ (report.title()) ". The tables below contain the same data." }
@@ -88,7 +88,7 @@ impl TimeAxis {
 }
 
 /// Returns the chart's shapes and their total height.
-fn render_shapes(report: &RevocationReport<'_>) -> (Markup, u64) {
+fn render_shapes(report: &RevocationReport<'_>) -> (Html, u64) {
     let groups = report.bar_groups();
     let ends = || groups.iter().flat_map(|(_, bars, _)| bars).map(|bar| bar.end);
     let now = ends().any(|end| end == BarEnd::Ongoing).then_some(report.now);
@@ -150,7 +150,7 @@ const fn end_time(end: BarEnd) -> Option<Time> {
 }
 
 /// Draws one bar. A bar that has not ended yet is translucent.
-fn render_bar(bar: &ChartBar, axis: &TimeAxis, now: Time, top: u64) -> Markup {
+fn render_bar(bar: &ChartBar, axis: &TimeAxis, now: Time, top: u64) -> Html {
     let (class, colour, symbol) = (tone_class(bar.tone), tone_colour(bar.tone), tone_symbol(bar.tone));
     let width =
         (end_time(bar.end).map_or(axis.x_of_now(now), |at| axis.x_of(at)) - AXIS_LEFT).max(MIN_BAR_WIDTH);
@@ -168,7 +168,7 @@ fn render_bar(bar: &ChartBar, axis: &TimeAxis, now: Time, top: u64) -> Markup {
     }
 }
 
-fn render_marker(x: u64, bottom: u64, label_y: u64, label: &str, tone: Tone) -> Markup {
+fn render_marker(x: u64, bottom: u64, label_y: u64, label: &str, tone: Tone) -> Html {
     let (class, colour) = (tone_class(tone), tone_colour(tone));
     html! {
         line class=(class) x1=(x) x2=(x) y1=(AXIS_HEIGHT) y2=(bottom) stroke=(colour) stroke-width="2" stroke-dasharray="4 3" {}

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, ops::Bound};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{State, feed::event::Revocation, name::RevocationId, retention::HistoryKind, time::Time};
 
 use super::{
@@ -79,7 +79,7 @@ fn render_row<'a>(
     logins: &IdentityLogins<'a>,
     revocation: &'a Revocation,
     now: Time,
-) -> Markup {
+) -> Html {
     let proof = RevocationProof::build(state, logins, revocation);
     let receipts = receipts::collect_receipts(state, logins, revocation, now);
     html! {

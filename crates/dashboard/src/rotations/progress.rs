@@ -7,7 +7,7 @@
 //!   failure.
 
 use document::{RotationWait, TestResult, WaitCode, kind::Kind, rotation::effective_stage};
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{
     State,
     evidence::describe_login_use,
@@ -63,7 +63,7 @@ pub(crate) fn render_card(
     state: &State,
     rotation: &Rotation,
     instance_names: InstanceNames,
-) -> Markup {
+) -> Html {
     html! {
         section.under-way id=(rotation.id) {
             h3 { a href={ "/ui/rotations/" (rotation.id) } { "Rotation " (rotation.id) " of " (rotation.credential) } }
@@ -74,7 +74,7 @@ pub(crate) fn render_card(
 }
 
 /// Renders the steps of the rotation in the order in which it runs them.
-pub(crate) fn render_steps(rotation: &Rotation) -> Markup {
+pub(crate) fn render_steps(rotation: &Rotation) -> Html {
     let parts: &[StepLabels] = match rotation.order {
         RotationOrder::OverlapFirst if rotation.retiring.is_empty() => &[CREATE_STEPS],
         RotationOrder::OverlapFirst => &[CREATE_STEPS, OVERLAP_STEPS, RETIRE_STEPS],
@@ -128,7 +128,7 @@ fn key_steps(rotation: &Rotation) -> Vec<(RotationStage, &'static str)> {
 }
 
 /// Lists links to the first few resources.
-pub(crate) fn render_names(kind: Kind, names: &[String]) -> Markup {
+pub(crate) fn render_names(kind: Kind, names: &[String]) -> Html {
     html! {
         @for (index, name) in names.iter().take(MAX_NAMES).enumerate() {
             @if index > 0 { ", " }
@@ -156,7 +156,7 @@ pub(crate) fn render_wait_reasons(
     state: &State,
     rotation: &Rotation,
     instance_names: InstanceNames,
-) -> Markup {
+) -> Html {
     let shown = document::Rotation::from(&document::rotation::to_wire(state, rotation));
     let (consumers, others): (Vec<&RotationWait>, Vec<&RotationWait>) =
         shown.waits.iter().partition(|wait| wait.is_for_consumer());
@@ -180,7 +180,7 @@ fn render_awaited_consumers(
     rotation: &Rotation,
     waits: &[&RotationWait],
     instance_names: InstanceNames,
-) -> Markup {
+) -> Html {
     let names: Vec<String> = waits.iter().flat_map(|wait| wait.names.clone()).collect();
     let instances: Vec<String> = waits.iter().flat_map(|wait| wait.instances.clone()).collect();
     let absent = waits.iter().filter(|wait| wait.known_code() == Some(WaitCode::NeverConnected));
@@ -217,7 +217,7 @@ fn render_awaited_consumers(
     }
 }
 
-fn render_wait(request: &PageRequest, rotation: &Rotation, wait: &RotationWait) -> Markup {
+fn render_wait(request: &PageRequest, rotation: &Rotation, wait: &RotationWait) -> Html {
     let (text, detail) = (render_message(&wait.text), wait.detail.as_deref().unwrap_or_default());
     let until = html! { @if let Some(until) = wait.until { " " (render_time(until.0, request.now)) } };
     match wait.known_code() {
@@ -250,7 +250,7 @@ fn render_wait(request: &PageRequest, rotation: &Rotation, wait: &RotationWait) 
             html! { "The old version is revoked when it is no longer in use." }
         }
         Some(WaitCode::OverlapPastDeadline) => html! {
-            "The old login keeps working beyond the deadline, until a check of the target finds it idle."
+            "Revolve keeps the old login beyond the deadline, until a check of the target finds it idle."
         },
         Some(WaitCode::OverlapAfterRepair) => {
             html! { "Revolve has repaired a store, so its readers get the full overlap again." }
@@ -269,7 +269,7 @@ fn render_wait(request: &PageRequest, rotation: &Rotation, wait: &RotationWait) 
     }
 }
 
-pub(crate) fn render_evidence(request: &PageRequest, state: &State, rotation: &Rotation) -> Markup {
+pub(crate) fn render_evidence(request: &PageRequest, state: &State, rotation: &Rotation) -> Html {
     let tests: Vec<_> =
         document::evidence::of_rotation(state, rotation).iter().map(TestResult::from).collect();
     let rows = html! {

@@ -1,7 +1,7 @@
 //! The search box in the header, which finds resources of every kind, records by their id, and pages.
 
 use document::{FieldError, kind::Kind};
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::{State, time::Time};
 
 use super::{
@@ -25,7 +25,7 @@ struct SearchResult {
     kind: &'static str,
 }
 
-pub(crate) fn render_search_box(request: &PageRequest) -> Markup {
+pub(crate) fn render_search_box(request: &PageRequest) -> Html {
     html! {
         form.global-search role="search" aria-label="Everything" action=(PATH) {
             (render_icon("search"))

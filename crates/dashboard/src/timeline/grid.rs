@@ -1,6 +1,6 @@
 //! The calendar's grid: a lane for each target or owner, and a cell for each hour or day.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use model::time::{Span, Time};
 
 use super::{
@@ -13,11 +13,7 @@ use crate::request::PageRequest;
 /// The Unix epoch began on a Thursday.
 const WEEKDAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
 
-pub(super) fn render_grid(
-    request: &PageRequest,
-    query: &CalendarQuery,
-    calendar: &RotationCalendar,
-) -> Markup {
+pub(super) fn render_grid(request: &PageRequest, query: &CalendarQuery, calendar: &RotationCalendar) -> Html {
     let columns = calendar.columns;
     let max_starts =
         calendar.lanes.iter().flat_map(|(_, cells)| cells).map(|cell| cell.starts).max().unwrap_or(0);
@@ -75,7 +71,7 @@ pub(super) fn column_label(columns: CalendarColumns, column: usize) -> String {
     format!("{} {}", weekday(at), at.to_string().get(..length).unwrap_or_default().replace('T', " "))
 }
 
-fn render_column_header(columns: CalendarColumns, column: usize) -> Markup {
+fn render_column_header(columns: CalendarColumns, column: usize) -> Html {
     let at = columns.start(column);
     let text = at.to_string();
     let (hour_and_minute, month_and_day, day) = (11..16, 5..10, 8..10);

@@ -44,7 +44,7 @@ const MAX_REPORTED_EVENTS: usize = 8;
 
 pub async fn follow_feed(gate: Arc<GateContext>, verify: VerifyLogin) -> Infallible {
     if gate.instance.is_none() && gate.credentials.is_empty() {
-        return std::future::pending().await;
+        std::future::pending::<Infallible>().await;
     }
     gate.wait_for_first_review().await;
     let follower = GateFeedFollower {

@@ -110,7 +110,7 @@ pub(super) fn abridge<'a>(
         lines.push(CompactRecord { skipped, flags, text });
         last = Some(hashes);
     }
-    postcard::to_stdvec(&CompactRecords { hashes: &stored_hashes, lines })
+    postcard::to_vec(&CompactRecords { hashes: &stored_hashes, lines })
         .expect("plain data always encodes into memory")
 }
 

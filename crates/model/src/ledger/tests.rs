@@ -38,7 +38,7 @@ fn verification_detects_changed_removed_and_swapped_entries() {
 #[test]
 fn every_flipped_bit_of_an_entry_is_detected() {
     let entry = chain(1).remove(0);
-    let bytes = postcard::to_stdvec(&entry).unwrap();
+    let bytes = postcard::to_vec(&entry).unwrap();
     for bit in 0..bytes.len() * 8 {
         let mut flipped = bytes.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);

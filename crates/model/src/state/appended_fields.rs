@@ -29,7 +29,7 @@ use crate::{
 };
 
 fn encoded_len(field: &impl Serialize) -> usize {
-    postcard::experimental::serialized_size(field).expect("the value that holds the field has been encoded")
+    postcard::serialized_size(field).expect("the value that holds the field has been encoded")
 }
 
 /// The row at the end of a ledger statement. Only versions and grants matter, because they had fields appended.

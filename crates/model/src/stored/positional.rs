@@ -17,7 +17,8 @@ const PADDING: [u8; 64] = [0; 64];
 
 /// Returns `None` if the value uses a field that this format cannot hold.
 pub(super) fn encode<T: Serialize + Any>(value: &T) -> Option<Vec<u8>> {
-    let mut bytes = postcard::to_extend(value, Vec::with_capacity(256)).ok()?;
+    let mut bytes = Vec::with_capacity(256);
+    postcard::to_extend(value, &mut bytes).ok()?;
     let original_len = bytes.len().saturating_sub(appended_len(value));
     let used = bytes[original_len..].iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     bytes.truncate(original_len + used);
@@ -39,7 +40,7 @@ pub(super) fn decode<T: DeserializeOwned + Any>(bytes: &[u8]) -> Option<T> {
 
 /// The level that the value's appended fields need, or `None` if this format cannot hold the value.
 pub(super) fn required_level<T: Serialize + Any>(value: &T) -> Option<Level> {
-    postcard::experimental::serialized_size(value).ok()?;
+    postcard::serialized_size(value).ok()?;
     let used = appended_fields(value).into_iter().filter(|(_, bytes)| bytes.iter().any(|byte| *byte != 0));
     Some(used.map(|(level, _)| level).max().unwrap_or_default())
 }

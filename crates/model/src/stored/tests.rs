@@ -46,7 +46,7 @@ fn a_nested_struct_gains_fields_and_reports_the_level_that_they_need() {
 #[test]
 fn unused_fields_do_not_change_the_encoding() {
     let level_3 = Outer { inner: vec![AtLevel3 { name: "a".into() }], size: 7 };
-    assert_eq!(encode(&newest("", None), Level::FIRST), postcard::to_stdvec(&level_3).unwrap());
+    assert_eq!(encode(&newest("", None), Level::FIRST), postcard::to_vec(&level_3).unwrap());
     let level_4 = Outer { inner: vec![AtLevel4 { name: "a".into(), owner: "b".into() }], size: 7 };
     let bytes = encode(&level_4, Level::FIRST);
     assert_eq!(bytes, b"\x80\x00\x82\xa5inner\x91\x82\xa4name\xa1a\xa5owner\xa1b\xa4size\x07");

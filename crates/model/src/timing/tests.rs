@@ -417,7 +417,7 @@ fn a_timing_keeps_its_persisted_form() {
     let cron = cron("@daily", "UTC");
     let table = [(every, b"\x00\xc0\xa9\x07\x05".as_slice()), (cron, b"\x01\x06@daily\x03UTC".as_slice())];
     for (timing, bytes) in table {
-        assert_eq!(postcard::to_stdvec(&timing).unwrap(), bytes);
+        assert_eq!(postcard::to_vec(&timing).unwrap(), bytes);
         assert_eq!(postcard::from_bytes::<Timing>(bytes).unwrap(), timing);
     }
 }

@@ -124,7 +124,7 @@ impl RedisConnector {
         let session = self.start_session(connection, sentinel);
         let mut groups = Vec::new();
         for primary in session.query::<Vec<Vec<String>>>(&["SENTINEL", "MASTERS"]).await? {
-            let Some([_, name]) = primary.chunks_exact(2).find(|pair| pair[0] == "name") else {
+            let Some([_, name]) = primary.as_chunks().0.iter().find(|[field, _]| field == "name") else {
                 return Err(Fault::retryable("it lists a primary without a name"));
             };
             let replicas: Vec<Vec<String>> = session.query(&["SENTINEL", "REPLICAS", name]).await?;

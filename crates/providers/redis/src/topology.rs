@@ -87,7 +87,8 @@ pub fn parse_cluster_nodes(text: &str, by_name: bool) -> (Option<String>, Vec<Re
 
 /// Parses Sentinel's description of a server, which alternates field names and values.
 pub fn parse_sentinel_entry(reply: &[String]) -> Option<ReportedServer> {
-    let field = |name| reply.chunks_exact(2).find(|pair| pair[0] == name).map(|pair| pair[1].as_str());
+    let field =
+        |name| reply.as_chunks().0.iter().find(|[key, _]| key == name).map(|[_, value]| value.as_str());
     let has_flag = |flag: &str| field("flags").is_some_and(|flags| flags.split(',').any(|name| name == flag));
     Some(ReportedServer {
         endpoint: parse_endpoint(field("ip")?, field("port")?)?,

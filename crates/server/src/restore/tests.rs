@@ -76,7 +76,7 @@ impl RestoreFixture {
             records: records.len() as u64,
         };
         let (mut writer, mut file) = BackupWriter::begin(info, &self.root).unwrap();
-        let plain = Zeroizing::new(postcard::to_stdvec(&records).unwrap());
+        let plain = Zeroizing::new(postcard::to_vec(&records).unwrap());
         file.extend(writer.encrypt_chunk(plain, true).unwrap());
         fs::write(&self.backup, file).unwrap();
     }

@@ -28,7 +28,7 @@ pub(super) fn comment(text: &str) -> String {
 }
 
 pub(super) fn encode(value: &impl Serialize) -> Zeroizing<Vec<u8>> {
-    Zeroizing::new(postcard::to_stdvec(value).expect("plain data always encodes into memory"))
+    Zeroizing::new(postcard::to_vec(value).expect("plain data always encodes into memory"))
 }
 
 pub(super) fn write(part: u8, value: &impl Serialize) -> String {
@@ -94,7 +94,7 @@ impl Page {
             next += 1;
         }
         postcard::from_bytes(&bytes).map_err(|error| {
-            if error == postcard::Error::DeserializeUnexpectedEnd {
+            if matches!(error, postcard::DeserializerError::Decode(postcard::DecodeError::Pop(_))) {
                 return EnvelopeError::Missing(label(part, next));
             }
             invalid(format!("the lines of part {part} do not belong together"))

@@ -33,6 +33,7 @@ pub unsafe extern "C" fn open64(path: *const c_char, flags: c_int, mode: mode_t)
 /// # Safety
 /// As `open(2)`; on 64 bits it is the same as `open64`.
 #[unsafe(no_mangle)]
+#[expect(invalid_runtime_symbol_definitions, reason = "see `open64`")]
 pub unsafe extern "C" fn open(path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
     // SAFETY: the caller upholds this function's contract.
     unsafe { open64(path, flags, mode) }

@@ -248,7 +248,7 @@ pub const PSYCOPG_TESTS: Tools = &[
         "REVOLVE_TEST_PSYCOPG_SOURCE",
         &SourceTree {
             name: "psycopg",
-            version: "3.3.4",
+            version: "3.3.11",
             origin: SourceOrigin::Git("https://github.com/psycopg/psycopg.git"),
         },
     ),
@@ -314,8 +314,7 @@ pub const PYTHON: Tools = &[program("python3", "python3")];
 pub const NODE: Tools = &[program("node", "nodejs"), program("npm", "npm")];
 pub const MAVEN: Tool = program("mvn", "maven");
 pub const GO_VARIABLE: &str = "REVOLVE_TEST_GO";
-pub const GO: Tool =
-    Tool::Conda(GO_VARIABLE, &[CondaEnvironment { name: "go", package: "go-nocgo=1.26" }], "bin/go");
+pub const GO: Tool = Tool::File(GO_VARIABLE, DebianPackage { name: "golang-go", file: "go" });
 /// Go with staticcheck, and protoc with the Go plugins. These use the Terraform provider's version of gRPC, so that it
 /// is compiled only once.
 pub const GO_CHECKS: Tools = &[

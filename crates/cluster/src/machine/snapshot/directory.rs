@@ -81,7 +81,7 @@ impl SnapshotDir {
     /// Writes `state` as the newest snapshot.
     pub(crate) fn write(&self, state: &State, position: StatePosition) -> io::Result<SnapshotFile> {
         let header = SnapshotHeader { position, records: state.count_records() };
-        let header = postcard::to_stdvec(&header).expect("plain data always encodes into memory");
+        let header = postcard::to_vec(&header).expect("plain data always encodes into memory");
         let path = self.dir.join(format!("{}{TEMP_SUFFIX}", uuid::Uuid::new_v4()));
         let mut writer = SnapshotWriter::create(path, header.into(), self.space.clone())?;
         for list in RecordLists::new(state.grouped_records(), FRAME_BYTES) {

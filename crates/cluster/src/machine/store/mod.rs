@@ -128,7 +128,7 @@ impl ChangeStore {
         }
         if let Some(position) = position {
             let meta = (FORMAT_VERSION, position, self.base);
-            batch.insert(META_KEY, postcard::to_stdvec(&meta).map_err(invalid_data)?);
+            batch.insert(META_KEY, postcard::to_vec(&meta).map_err(invalid_data)?);
         }
         self.db.apply_batch(batch).map_err(io_error)
     }

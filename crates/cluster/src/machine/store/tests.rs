@@ -29,9 +29,9 @@ fn long_record(name: &str, length: usize) -> RowRecord {
         api_access: None,
     };
     // Encode it as a table does, which omits trailing fields that have default values.
-    let mut value = postcard::to_stdvec(&identity).unwrap();
+    let mut value = postcard::to_vec(&identity).unwrap();
     assert_eq!(value.split_off(value.len() - 5), [0; 5]);
-    RowRecord { table: Identity::TAG, key: postcard::to_stdvec(&identity.name).unwrap(), value: Some(value) }
+    RowRecord { table: Identity::TAG, key: postcard::to_vec(&identity.name).unwrap(), value: Some(value) }
 }
 
 fn changed_rows(records: Vec<RowRecord>) -> ChangedRows {

@@ -171,7 +171,7 @@ fn rows_keep_their_numbers_and_fields() {
     let chain = CommittedChain { number: 1, hash: [2; 32], sealed: Time(3), committed: Time(4) };
     let retention =
         CallRetention(ReceiptRetention { bytes: 5, forgotten_until: Some(Time(6)), bytes_since_move: 0 });
-    let small = postcard::to_stdvec(&(chain, retention)).unwrap();
+    let small = postcard::to_vec(&(chain, retention)).unwrap();
     assert_eq!(small, [&[1][..], &[2; 32], &[3, 4, 5, 1, 6]].concat());
     let (from, until) = (Time(7), Time(8));
     let head = RunChainHead {
@@ -197,9 +197,9 @@ fn rows_keep_their_numbers_and_fields() {
     let parts = [&[2, 2][..], &[0; 9], b"\x01\x01g", &[3; 32], &[4, 5], &[6; 32], &[7, 8, 9, 1, 1, 10]];
     assert!(crate::stored::encode(&row, crate::level::Level::FIRST).ends_with(b"\xa9databases\x91\xa1d"));
     row.databases.clear();
-    assert_eq!(postcard::to_stdvec(&row).unwrap(), parts.concat());
+    assert_eq!(postcard::to_vec(&row).unwrap(), parts.concat());
     assert_eq!(
-        postcard::to_stdvec(&(CallOutcome::ALL, RunKind::Named, RunKind::Declared)).unwrap(),
+        postcard::to_vec(&(CallOutcome::ALL, RunKind::Named, RunKind::Declared)).unwrap(),
         [0, 1, 2, 3, 4, 0, 1]
     );
 }

@@ -222,7 +222,7 @@ fn stored_forms_keep_their_numbers_and_fields() {
         fingerprints: vec![fingerprint(1)],
     };
     let token = LeakSubject::Token { name: name("job"), created: Time(2) };
-    let others = postcard::to_stdvec(&(SecretLocation::FingerprintKey, fact, token)).unwrap();
+    let others = postcard::to_vec(&(SecretLocation::FingerprintKey, fact, token)).unwrap();
     let encoded = (commands.iter().map(|sent| sent.encode()))
         .chain(rows.flat_map(|record| [record.key, record.value.unwrap()]))
         .chain([others, value(1).into()]);

@@ -58,7 +58,7 @@ fn single_commands_of_any_content_are_applied_or_refused() {
 #[test]
 fn rows_of_any_content_are_loaded_or_refused() {
     let records_of = |machine: &Machine| machine.state.records().collect::<Vec<_>>();
-    let encode = |records: &[_]| postcard::to_stdvec(records).unwrap();
+    let encode = |records: &[_]| postcard::to_vec(records).unwrap();
     let mut seeds: Vec<Vec<u8>> = histories().iter().map(|machine| encode(&records_of(machine))).collect();
     for machine in histories() {
         seeds.extend(records_of(&machine).chunks(1).map(encode));

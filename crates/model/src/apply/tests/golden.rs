@@ -156,7 +156,7 @@ fn rows_and_commands_of_level_6_keep_their_numbers_and_fields() {
 /// Asserts that postcard writes the values as 0, 1, 2 … in this order.
 fn assert_numbered<T: Serialize>(values: &[T]) {
     for (number, value) in values.iter().enumerate() {
-        let bytes = postcard::to_stdvec(value).unwrap();
+        let bytes = postcard::to_vec(value).unwrap();
         assert_eq!(usize::from(bytes[0]), number, "of {}", std::any::type_name::<T>());
     }
 }

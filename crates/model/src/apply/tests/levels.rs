@@ -78,7 +78,7 @@ fn a_newer_level_fails_to_decode_and_load() {
     assert_eq!(StampedCommand::decode(&raised.encode()), Err(DecodeError::UnknownLevel(newer)));
     let row = FeatureLevel { level: newer, since: Time(1) };
     let record =
-        RowRecord { table: FeatureLevel::TAG, key: vec![0], value: Some(postcard::to_stdvec(&row).unwrap()) };
+        RowRecord { table: FeatureLevel::TAG, key: vec![0], value: Some(postcard::to_vec(&row).unwrap()) };
     assert_eq!(State::load([Ok(record)]).err(), Some(LoadError::NewerLevel(newer)));
 }
 
@@ -97,7 +97,7 @@ fn every_release_can_decode_the_level_of_an_upgraded_cluster() {
         }
         let record = state.records().nth(1).unwrap();
         assert_eq!((record.table, record.key), (FeatureLevel::TAG, vec![0]));
-        assert_eq!(record.value, Some(postcard::to_stdvec(&(Level::NEWEST, START)).unwrap()), "from {from}");
+        assert_eq!(record.value, Some(postcard::to_vec(&(Level::NEWEST, START)).unwrap()), "from {from}");
         assert_eq!(state.requires_reviews_by_default(), (Level::THIRD..Level::SIXTH).contains(&from));
     }
 }

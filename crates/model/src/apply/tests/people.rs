@@ -246,9 +246,9 @@ fn a_client_secret_is_resealed_under_a_new_data_key() {
 #[test]
 fn stored_encodings_are_stable() {
     let terms = TokenTerms::SignedIn { account: Some(account("1", "a")), groups: vec!["g".into()] };
-    assert_eq!(postcard::to_stdvec(&terms).unwrap(), b"\x03\x01\x04corp\x011\x01a\x01\x01g");
+    assert_eq!(postcard::to_vec(&terms).unwrap(), b"\x03\x01\x04corp\x011\x01a\x01\x01g");
     let accounts = [("corp".to_owned(), "1".to_owned())].into();
     let person = Person { address: "a".into(), holder: 2, accounts, seen: Time(5) };
-    assert_eq!(postcard::to_stdvec(&person).unwrap(), b"\x01a\x02\x01\x04corp\x011\x05");
-    assert_eq!(postcard::to_stdvec(&[SignInFlow::Device, SignInFlow::Browser]).unwrap(), [0, 1]);
+    assert_eq!(postcard::to_vec(&person).unwrap(), b"\x01a\x02\x01\x04corp\x011\x05");
+    assert_eq!(postcard::to_vec(&[SignInFlow::Device, SignInFlow::Browser]).unwrap(), [0, 1]);
 }

@@ -169,9 +169,9 @@ fn moved_records_come_back_unchanged_and_are_evicted_by_the_batch() {
 fn records_keep_their_numbers_and_fields() {
     assert_eq!([TestedPlaces::TAG, ArchivedRecord::TAG, ReceiptRetention::TAG], [145, 146, 147]);
     let retention = ReceiptRetention { bytes: 1, forgotten_until: Some(Time(2)), bytes_since_move: 0 };
-    assert_eq!(postcard::to_stdvec(&retention).unwrap(), b"\x01\x01\x02");
+    assert_eq!(postcard::to_vec(&retention).unwrap(), b"\x01\x01\x02");
     let places = vec![observation("p", PlaceStatus::Refused)];
-    assert_eq!(postcard::to_stdvec(&TestedPlaces { places: places.clone() }).unwrap(), b"\x01\x01p\x01\x00");
+    assert_eq!(postcard::to_vec(&TestedPlaces { places: places.clone() }).unwrap(), b"\x01\x01p\x01\x00");
     let task = ArchivedRecord::Task(Box::new(TaskRecord {
         name: name("t"),
         identity: name("i"),
@@ -182,7 +182,7 @@ fn records_keep_their_numbers_and_fields() {
         started: Time(3),
         ends: Time(4),
     }));
-    assert_eq!(postcard::to_stdvec(&task).unwrap(), b"\x00\x01t\x01i\x01\x01s\x01\x01p\x01o\x00\x03\x04");
+    assert_eq!(postcard::to_vec(&task).unwrap(), b"\x00\x01t\x01i\x01\x01s\x01\x01p\x01o\x00\x03\x04");
     let (task, step, issued_to) = ("t".into(), "s".into(), "h".into());
     let login = ArchivedRecord::Login(Box::new(LoginRecord {
         id: GrantId(7),
@@ -205,7 +205,7 @@ fn records_keep_their_numbers_and_fields() {
     }));
     let lease = b"\x01\x07\x01i\x01m\x01t\x01s\x01h\x01g\x01r\x00\x01q\x00\x01\x01u\x03".as_slice();
     let end = b"\x01\x02\x04\x01\x05\x01\x01p\x01\x00\x01\x01\x01n\x00\x00\x06".as_slice();
-    assert_eq!(postcard::to_stdvec(&login).unwrap(), [lease, end].concat());
+    assert_eq!(postcard::to_vec(&login).unwrap(), [lease, end].concat());
 }
 
 #[test]

@@ -264,11 +264,11 @@ fn rows_keep_their_numbers_and_fields() {
     let UsageMeasurement { granted, unlisted, usage } = golden();
     let login = LoginUsage { granted, usage, at: Time(9), unlisted };
     assert_eq!(
-        postcard::to_stdvec(&login).unwrap(),
+        postcard::to_vec(&login).unwrap(),
         b"\x01\0\x01a\x01\x01s\x01g\x01\x01\x01b\x03\x01\x02\x01c\x04\x09\x02"
     );
     let counters = UsageCounters { used: [(read("a"), 1)].into(), refused: [].into() };
-    assert_eq!(postcard::to_stdvec(&counters).unwrap(), b"\x01\0\x01a\x01\0");
+    assert_eq!(postcard::to_vec(&counters).unwrap(), b"\x01\0\x01a\x01\0");
     let right = crate::features::usage::RightUsage {
         granted: Some(Time(1)),
         used: 2,
@@ -292,9 +292,9 @@ fn rows_keep_their_numbers_and_fields() {
         rights: [(read("a"), right)].into(),
     };
     let bytes = b"\x01t\x01r\x01\x02\x03\x04\x01\x05\x06\x01s\x01\x01g\x07\x08\x09\x0a\x01\0\x01a\x01\x01\x02\x01\x03\x04\x01\x05\x06";
-    assert_eq!(postcard::to_stdvec(&sum).unwrap(), bytes);
+    assert_eq!(postcard::to_vec(&sum).unwrap(), bytes);
     let keys = [AccessSource::Template(name("t")), AccessSource::Credential(name("c"))];
-    assert_eq!(postcard::to_stdvec(&keys).unwrap(), b"\0\x01t\x01\x01c");
+    assert_eq!(postcard::to_vec(&keys).unwrap(), b"\0\x01t\x01\x01c");
 }
 
 pub(super) fn golden() -> UsageMeasurement {

@@ -125,7 +125,7 @@ fn a_webhook_that_is_gone_is_a_finding_until_somebody_resumes_it() {
 fn a_webhook_without_a_credential_needs_the_third_level_and_is_stored_as_the_others() {
     let webhook = |sign_with| Webhook { url: "u".into(), sign_with };
     for (sign_with, stored) in [(None, &b"\x01u\x00"[..]), (Some(name("c")), b"\x01u\x01c")] {
-        assert_eq!(postcard::to_stdvec(&webhook(sign_with.clone())).unwrap(), stored);
+        assert_eq!(postcard::to_vec(&webhook(sign_with.clone())).unwrap(), stored);
         assert_eq!(postcard::from_bytes::<Webhook>(stored).unwrap(), webhook(sign_with));
     }
     let put = PutConsumer { channel: Channel::Webhook(webhook(None)), ..consumer("partner", true) };

@@ -45,10 +45,10 @@ mod tests {
     #[test]
     fn keys_are_unpacked_and_the_bytes_stay_the_same() {
         for (packed, path, keys) in [("a/b", "a/b", 0), ("a/b\nK=x=y\nL=z", "a/b", 2), ("a\nb", "a\nb", 0)] {
-            let bytes = postcard::to_stdvec(&("files", packed)).unwrap();
+            let bytes = postcard::to_vec(&("files", packed)).unwrap();
             let placement: SecretPlacement = postcard::from_bytes(&bytes).unwrap();
             assert_eq!((placement.path.as_str(), placement.keys.len()), (path, keys));
-            assert_eq!(postcard::to_stdvec(&placement).unwrap(), bytes);
+            assert_eq!(postcard::to_vec(&placement).unwrap(), bytes);
         }
     }
 }

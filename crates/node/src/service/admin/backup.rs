@@ -148,7 +148,7 @@ pub(super) async fn save_snapshot(
     sender.send(v1::SaveSnapshotResponse { data: head, records: 0, total }).await?;
     let mut sent = 0;
     let mut encrypt = |chunk: Vec<RowRecord>| {
-        let (records, plaintext) = (chunk.len() as u64, postcard::to_stdvec(&chunk));
+        let (records, plaintext) = (chunk.len() as u64, postcard::to_vec(&chunk));
         let plaintext = plaintext.map_err(|error| CallError::Internal(error.to_string()))?;
         sent += records;
         let data = writer.encrypt_chunk(Zeroizing::new(plaintext), sent == total).map_err(backup_error)?;

@@ -134,7 +134,7 @@ async fn keep_recorded(call: &ApiCall, mut stream: ConnectInstance, attempted: &
             Ok(()) => {}
             Err(error @ CallError::RefusedByModel(_)) => {
                 tracing::warn!(%error, "failed to record the instance as running");
-                return std::future::pending().await;
+                std::future::pending::<Infallible>().await;
             }
             Err(error) => tracing::debug!(%error, "failed to report an instance; retrying"),
         }

@@ -17,10 +17,7 @@ use model::{
 };
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
-use v1::{
-    checkpoint_service_server::CheckpointService as _, feed_service_server::FeedService as _,
-    watch_response::Message,
-};
+use v1::watch_response::Message;
 
 use super::*;
 use crate::{service::limits::ServiceLimits, testing::TestNode};

@@ -243,6 +243,7 @@ impl IamProvider {
     }
 
     /// Tests credentials with STS `GetCallerIdentity`, which needs no permissions.
+    #[expect(clippy::result_large_err, reason = "it is the SDK's error, and follows a request")]
     async fn get_caller_identity(
         &self,
         config: aws_config::SdkConfig,

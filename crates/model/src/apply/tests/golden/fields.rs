@@ -7,7 +7,7 @@ use crate::command::AuthorizationBasis;
 fn readers_keep_their_number_and_fields() {
     use crate::resource::consumer::CredentialReaders;
     let row = CredentialReaders { consumers: [(name("c"), vec![("a".into(), Time(2))])].into() };
-    assert_eq!((CredentialReaders::TAG, &*hex(&postcard::to_stdvec(&row).unwrap())), (150, "01016301016102"));
+    assert_eq!((CredentialReaders::TAG, &*hex(&postcard::to_vec(&row).unwrap())), (150, "01016301016102"));
 }
 
 #[test]
@@ -19,10 +19,10 @@ fn controls_of_legacy_keys_keep_their_fields() {
         report_use: true,
         unverified,
     };
-    assert_eq!(hex(&postcard::to_stdvec(&controls).unwrap()), "01016e010170010175");
+    assert_eq!(hex(&postcard::to_vec(&controls).unwrap()), "01016e010170010175");
     let (clients, excess) = (["h".into()].into(), Some(("e".into(), Time(3))));
     let row = crate::features::misuse::ControlWatch { since: Time(1), seen: Some(Time(2)), clients, excess };
-    assert_eq!(hex(&postcard::to_stdvec(&row).unwrap()), "01010201016801016503");
+    assert_eq!(hex(&postcard::to_vec(&row).unwrap()), "01010201016801016503");
     assert_eq!(crate::features::misuse::ControlWatch::TAG, 120);
 }
 
@@ -55,7 +55,7 @@ fn rows_and_commands_of_level_5_keep_their_numbers_and_fields() {
 fn a_report_of_revived_logins_keeps_its_form() {
     let login = EndedLogin { credential: name("c"), version: 2, principal: "p".into() };
     let record = RecordRevivedLogins { logins: vec![login] };
-    assert_eq!(postcard::to_stdvec(&record).unwrap(), b"\x01\x01c\x02\x01p");
+    assert_eq!(postcard::to_vec(&record).unwrap(), b"\x01\x01c\x02\x01p");
     let command = Command::from(record);
     assert_eq!((command.tag(), command.level()), (722, Level::FIFTH));
     assert_numbered(&AckBasis::ALL);
@@ -69,7 +69,7 @@ fn a_report_of_revived_logins_keeps_its_form() {
 #[test]
 fn a_report_of_a_revived_user_keeps_its_form() {
     let record = RecordRevivedUser { target: name("t"), user: "u".into() };
-    assert_eq!(postcard::to_stdvec(&record).unwrap(), b"\x01t\x01u");
+    assert_eq!(postcard::to_vec(&record).unwrap(), b"\x01t\x01u");
     let stamped = StampedCommand { at: START, actor: "ann".into(), command: record.into() };
     assert_eq!((stamped.command.tag(), stamped.command.level()), (875, Level::SIXTH));
     assert_eq!(StampedCommand::decode(&stamped.encode()), Ok(stamped));
@@ -82,12 +82,12 @@ fn the_expiry_of_an_access_and_recorded_rights_keep_their_form() {
         credential::ManagedSystem,
     };
     let record = RecordAccessExpiry { system: ManagedSystem::Store(name("s")), expires: Some(Time(5)) };
-    assert_eq!(postcard::to_stdvec(&record).unwrap(), b"\x01\x01s\x01\x05");
+    assert_eq!(postcard::to_vec(&record).unwrap(), b"\x01\x01s\x01\x05");
     let command = Command::from(record);
     assert_eq!((command.tag(), command.level()), (723, Level::FIFTH));
-    assert_eq!(postcard::to_stdvec(&AccessExpiry { expires: Time(5), recorded: Time(1) }).unwrap(), [5, 1]);
+    assert_eq!(postcard::to_vec(&AccessExpiry { expires: Time(5), recorded: Time(1) }).unwrap(), [5, 1]);
     let rights = crate::evidence::KeyRights([("a".into(), "1".into())].into());
-    assert_eq!(postcard::to_stdvec(&rights).unwrap(), b"\x01\x01a\x011");
+    assert_eq!(postcard::to_vec(&rights).unwrap(), b"\x01\x01a\x011");
 }
 
 #[test]
@@ -100,11 +100,11 @@ fn leaked_admin_secrets_and_revocations_at_an_issuer_keep_their_form() {
         },
         sealed::SecretLocation,
     };
-    let stored = |secret| postcard::to_stdvec(&LeakSubject::Admin(secret)).unwrap();
+    let stored = |secret| postcard::to_vec(&LeakSubject::Admin(secret)).unwrap();
     assert_eq!(stored(AdminSecret::Sealed(SecretLocation::Store(name("s")))), b"\x04\x00\x01\x01s");
     assert_eq!(stored(AdminSecret::RootKey(RootKeyId(*b"12345678"))), b"\x04\x0112345678");
     let record = RecordIssuerRevocation { recipe: "r".into(), detail: "d".into() };
-    assert_eq!(postcard::to_stdvec(&record).unwrap(), b"\x01r\x01d");
+    assert_eq!(postcard::to_vec(&record).unwrap(), b"\x01r\x01d");
     let command = Command::from(record);
     assert_eq!((command.tag(), command.level()), (726, Level::FIFTH));
 }
@@ -121,7 +121,7 @@ fn delivery_reports_keep_their_form() {
         is_locked_out: true,
         confirms_overlap: false,
     };
-    assert_eq!(postcard::to_stdvec(&report).unwrap(), b"\x01c\x01i\x01d\x01p\x01");
+    assert_eq!(postcard::to_vec(&report).unwrap(), b"\x01c\x01i\x01d\x01p\x01");
     let command = Command::from(report);
     assert_eq!((command.tag(), command.level()), (725, Level::FIFTH));
     let stored = DeliveryReport {
@@ -131,7 +131,7 @@ fn delivery_reports_keep_their_form() {
         is_locked_out: false,
         confirms_overlap: false,
     };
-    assert_eq!(postcard::to_stdvec(&stored).unwrap(), b"\x02\x01p\x01\x00");
+    assert_eq!(postcard::to_vec(&stored).unwrap(), b"\x02\x01p\x01\x00");
     assert_numbered(&[
         DeliveryCheck::NotStarted,
         DeliveryCheck::Waiting { since: Time(1), until: None },
@@ -146,7 +146,7 @@ fn an_envelope_keeps_its_fields_and_their_order() {
     let holders = vec![EnvelopeKeyHolder { name: "a".into(), key: "b".into(), fingerprint: "c".into() }];
     let (printed, drilled) = (Some(Time(3)), Some(Time(4)));
     let envelope = Envelope { threshold: 2, holders, printed, drilled, last_tested_at: Time(5) };
-    assert_eq!(hex(&postcard::to_stdvec(&envelope).unwrap()), "02010161016201630103010405");
+    assert_eq!(hex(&postcard::to_vec(&envelope).unwrap()), "02010161016201630103010405");
 }
 
 #[test]

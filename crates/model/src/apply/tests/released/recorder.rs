@@ -31,7 +31,7 @@ impl State {
         let test = std::thread::current().name().unwrap_or_default().to_owned();
         let entry = (test, before, self.digest().to_bytes(), stamped.encode());
         let file = fs::File::options().create(true).append(true).open(env::var("APPLIED_COMMANDS").unwrap());
-        file.unwrap().write_all(&postcard::to_stdvec(&entry).unwrap()).unwrap();
+        file.unwrap().write_all(&postcard::to_vec(&entry).unwrap()).unwrap();
         outcome
     }
 }

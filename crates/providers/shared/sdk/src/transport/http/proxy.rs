@@ -78,7 +78,11 @@ impl OutboundProxy {
         }
         let exceptions: Vec<&str> =
             exceptions.iter().map(|exception| exception.trim_start_matches('*')).collect();
-        let matcher = Matcher::builder().https(url.to_string()).no(exceptions.join(",")).build();
+        let matcher = Matcher::builder()
+            .https(url.to_string())
+            .no(exceptions.join(","))
+            .build_strict()
+            .map_err(|_| FORM)?;
         Ok(Self { matcher, login: None, resolves_names: false, no_proxy_setting: "outbound.no_proxy" })
     }
 
@@ -99,7 +103,7 @@ impl OutboundProxy {
         if exceptions.trim() == "*" {
             exceptions.push_str(",0.0.0.0/0,::/0");
         }
-        let matcher = Matcher::builder().https(url).no(exceptions).build();
+        let matcher = Matcher::builder().https(url).no(exceptions).build_lossy();
         Self { matcher, login: None, resolves_names: false, no_proxy_setting: "NO_PROXY" }
     }
 
