@@ -23,6 +23,33 @@ async fn a_reader_that_reads_openbao_only_at_startup_survives_the_deadline() {
 }
 
 #[tokio::test]
+async fn a_reader_between_two_sessions_keeps_its_login_after_a_consumer_has_switched() {
+    let estate = Estate::start().await;
+    let (vault, postgres) = tokio::join!(estate.add_vault(), estate.add_postgres(&["shop"]));
+    let old = secret_with_keys(postgres.port(), "shop");
+    vault.create("shop", &old).await;
+    estate.report(&format!("{ADOPT} --secret shop --overlap 1h"), 0);
+    estate.declare("Consumer", "web", "owner: web, subscription: {credentials: [shop]}", "");
+    estate.node.run("revolve token issue web --role consumer --consumer web --out web.token");
+    let exec = "revolve exec --token-file web.token --credential shop --consumer web --grace 100ms";
+    let mut web = estate.node.spawn("web", &format!("{exec} -- sh -c 'touch started; exec sleep 600'"));
+    estate.node.run_until_success("test -e started").await;
+
+    let output = estate.node.run("revolve rotate shop");
+    assert!(output.contains("the readers of its stores") && output.contains("`overlapMin`"), "{output}");
+    let id = estate.node.run("revolve rotation list --open -o name").trim().to_owned();
+    let rotation = wait_for_rotation(&estate, &id, |it| it.waiting_for.is_empty()).await;
+    assert!(
+        matches!(&rotation.waits[..], [wait] if wait.code == "overlap-for-store-readers"),
+        "{:?}",
+        rotation.waits
+    );
+    log_in(&old).await.unwrap();
+    assert_eq!(log_in(&vault.get("shop").await).await.unwrap(), "shop_b");
+    web.stop(WITHIN).await;
+}
+
+#[tokio::test]
 async fn another_writer_at_openbao_never_locks_readers_out() {
     let estate = Estate::start().await;
     let steps = ["retire", "watch", "publish", "verify", "install"];
