@@ -94,6 +94,12 @@ pub fn mail_python() -> PathBuf {
     required("REVOLVE_TEST_MAIL")
 }
 
+/// The home directory of a JDK 17.
+#[must_use]
+pub fn jdk_17() -> PathBuf {
+    required("REVOLVE_TEST_JDK_17")
+}
+
 /// The Go compiler.
 #[must_use]
 pub fn go() -> PathBuf {

@@ -1,6 +1,6 @@
 //! The recipe `opensearch-user`, against a node with the security plugin.
 
-use std::{fs, os::unix::process::CommandExt as _, path::Path, process::Command};
+use std::{os::unix::process::CommandExt as _, path::Path, process::Command};
 
 use harness::stage::{Deployment, Login, alternating_users, describe_rotation};
 use harness::{Child, port, surroundings};
@@ -100,8 +100,7 @@ async fn assert_rotation_aborts(deployment: &Deployment, reason: &str) {
 /// Returns a server with the plugin's demo users, and a client without a login.
 async fn start_opensearch(directory: &Path) -> (Child, Curl) {
     let (user, http) = (unprivileged_user(), port::free());
-    let java = fs::canonicalize(surroundings::server("java")).unwrap();
-    let java_home = java.ancestors().nth(2).unwrap();
+    let java_home = &surroundings::jdk_17();
     let mut install = Command::new("sh");
     install.args(["-ec", INSTALL, "install"]).arg(surroundings::opensearch());
     install.args([http.to_string(), port::free().to_string(), user.name]);

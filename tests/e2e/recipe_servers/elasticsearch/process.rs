@@ -40,8 +40,7 @@ pub struct ElasticsearchProcess {
 pub async fn start_elasticsearch() -> (ElasticsearchProcess, Curl) {
     let (directory, user, http) = (tempfile::tempdir().unwrap(), unprivileged_user(), port::free());
     let archive = fs::read_dir(surroundings::elasticsearch()).unwrap().next().unwrap().unwrap().path();
-    let java = fs::canonicalize(surroundings::server("java")).unwrap();
-    let java_home = java.ancestors().nth(2).unwrap();
+    let java_home = &surroundings::jdk_17();
     fs::write(directory.path().join("Filters.java"), include_str!("Filters.java")).unwrap();
     let mut install = Command::new("sh");
     install.args(["-ec", INSTALL, "install"]).arg(archive);

@@ -187,6 +187,11 @@ pub const RECIPE_SERVERS: Tools = &[
     program("influx", "influxdb-client"),
     GITEA[0],
     GITEA[1],
+    // Elasticsearch 8 and OpenSearch 2 need the security manager, which Java 24 has removed.
+    Tool::File(
+        "REVOLVE_TEST_JDK_17",
+        DebianPackage { name: "default-jdk-headless", file: "/usr/lib/jvm/default-java" },
+    ),
     Tool::Maven(
         "REVOLVE_TEST_ELASTICSEARCH",
         &MavenJars { name: "elasticsearch", artifacts: include_str!("../../pins/maven-elasticsearch.txt") },
