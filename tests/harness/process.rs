@@ -157,7 +157,8 @@ impl Drop for Child {
         if self.exit_status().is_none() {
             self.kill();
         }
-        if std::thread::panicking() {
+        // Its directory may have been dropped first, and a second panic would abort the test without the other logs.
+        if std::thread::panicking() && self.stderr.exists() {
             eprint!("{}{}", self.warnings(), self.tail());
         }
     }

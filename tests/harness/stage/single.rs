@@ -61,6 +61,7 @@ impl SingleNode {
         self.try_run(script).unwrap_or_else(|text| panic!("{script}\n{text}"))
     }
 
+    #[track_caller]
     pub fn assert_refused(&self, script: &str, reason: &str) {
         let text = self.try_run(script).unwrap_err();
         assert!(text.contains(reason), "{script}\n{text}");
