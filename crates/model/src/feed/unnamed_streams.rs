@@ -15,8 +15,8 @@
 //!   polls, which nodes do not report.
 //! - A named replica does not acknowledge for an unnamed one, so the overlap goes on until an unnamed reader acknowledges too.
 //!   The exception is a reader that has followed the feed since before the old version was created and has acknowledged
-//!   nothing since: it only reads. A reader that is busy switching does not poll, so it counts if it was seen at any time
-//!   during the rotation.
+//!   nothing since: it only reads. A reader that is busy switching does not poll, and one whose node restarts loses its
+//!   stream, so it counts if it was seen at any time during the rotation.
 
 use std::collections::BTreeMap;
 
@@ -51,8 +51,10 @@ pub struct UnnamedStreams {
     pub(super) enforced_up_to: u64,
     /// When an event was last enforced without an instance name.
     pub(super) enforced_at: Option<Time>,
-    /// When an unnamed reader was last reported. `None` once the last unnamed stream has closed.
+    /// When an unnamed reader was last reported, or the last unnamed stream closed.
     read_at: Option<Time>,
+    /// Whether that stream has closed. Its program may still run, as after a restart of its node.
+    is_closed: bool,
     /// When an unnamed reader last appeared while there was none.
     reading_since: Option<Time>,
 }
@@ -92,7 +94,7 @@ impl NodeStreams {
 
 impl UnnamedStreams {
     pub(crate) fn has_reader(&self, now: Time) -> bool {
-        self.read_at.is_some_and(|at| now.since(at) < READER_GONE_AFTER)
+        !self.is_closed && self.read_at.is_some_and(|at| now.since(at) < READER_GONE_AFTER)
     }
 
     /// Whether an overlap may be waiting for a reader, which has stopped since.
@@ -128,7 +130,7 @@ impl UnnamedStreams {
         if count > 0 {
             self.nodes.push(NodeStreams { node, count, since, seen: now });
         } else if self.nodes.is_empty() {
-            self.read_at = None;
+            (self.read_at, self.is_closed) = (Some(now), true);
         }
         if self.time_together(now).is_some_and(|span| span >= CERTAIN_AFTER) {
             self.certain_at = Some(now);
@@ -139,7 +141,7 @@ impl UnnamedStreams {
         if !self.has_reader(now) {
             self.reading_since = Some(now);
         }
-        self.read_at = Some(now);
+        (self.read_at, self.is_closed) = (Some(now), false);
         let mut are_several = reader.has_concurrent_polls;
         let last = self.addresses.last();
         if last.is_none_or(|(address, _)| *address != reader.address) {
@@ -170,7 +172,8 @@ impl UnnamedReader {
             && known.several_readers_at.is_none_or(|at| now.since(at) >= REPORT_INTERVAL);
         let newest_event = state.events().get(&state.revision());
         let is_due = known.read_at.is_none_or(|at| {
-            at.0 / REPORT_INTERVAL.0 < now.0 / REPORT_INTERVAL.0
+            known.is_closed
+                || at.0 / REPORT_INTERVAL.0 < now.0 / REPORT_INTERVAL.0
                 || newest_event.is_some_and(|event| event.at > at)
         });
         state.has_restart_budget() && (may_show_several || is_due)

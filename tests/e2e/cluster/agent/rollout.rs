@@ -184,7 +184,7 @@ async fn every_way_to_start_during_a_halt_gets_the_old_version() {
         command.args(flags).args(["--", "bash", "-c", REPLICA, name]);
         Child::spawn(name, env.folder.path(), command)
     };
-    let (mut job, mut listener) = (spawn("job", &["--job", "import"]), spawn("listener", &[]));
+    let (mut job, _listener) = (spawn("job", &["--job", "import"]), spawn("listener", &[]));
     wait_for_lines(&env, 2).await;
     assert!(all_use(&env, &["job", "listener"], &old.password));
     eventually("the agent's file", WITHIN, async || env.path("db.env").exists()).await;
@@ -202,8 +202,6 @@ async fn every_way_to_start_during_a_halt_gets_the_old_version() {
         |it| matches!(&it.waits[..], [wait] if wait.code == "full-overlap" && wait.names == [CONSUMER]),
     )
     .await;
-    listener.stop(WITHIN).await;
-    env.wait_until_settled(&id).await;
 }
 
 #[tokio::test]

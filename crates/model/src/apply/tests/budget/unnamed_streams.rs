@@ -141,6 +141,22 @@ fn an_unnamed_poller_beside_a_named_replica_delays_only_its_first_rotation() {
 }
 
 #[test]
+fn an_unnamed_stream_that_closes_during_the_rotation_is_still_awaited() {
+    for closes_before in [false, true] {
+        let mut rollout = Rollout::serving(Machine::alternating(), 0, &[]);
+        rollout.poll_without_name();
+        rollout.keep_streams(&[(1, 1)], 1);
+        if closes_before {
+            rollout.keep_streams(&[(1, 0)], 2);
+        }
+        rollout.publish(&[]);
+        rollout.enforce("a");
+        rollout.keep_streams(&[(1, 0)], 200);
+        assert_eq!(rollout.is_acknowledged(), closes_before);
+    }
+}
+
+#[test]
 fn a_named_replica_does_not_acknowledge_for_an_unnamed_one_that_still_reads() {
     for (level, still_reads) in [(Level::FIFTH, true), (Level::SIXTH, true), (Level::SIXTH, false)] {
         let mut rollout = Rollout::start_with(Machine::alternating(), level, 0, &[]);
