@@ -8,7 +8,7 @@ use crate::{
     caps,
     command::{
         AbortRotation, PutCredential, PutSchedule, PutStore, RaiseLevel, RecordLoginChecks, RecordSecretRead,
-        RetryRotation, StoreCheckResult, TriggerSchedule,
+        RetryRotation, StoreCheckResult, TriggerSchedule, WaiveReceipt,
     },
     feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
@@ -468,5 +468,41 @@ fn a_consumer_that_reads_from_revolve_does_not_represent_the_readers_of_a_store(
         }
         watch_for(&mut machine, id, Span::minutes(1), &idle());
         assert_eq!(machine.stage(id), RotationStage::Retire, "{level:?}, {reads}, {overlap_min}");
+    }
+}
+
+#[test]
+fn only_a_consumer_that_acknowledges_represents_the_readers_of_a_store() {
+    for (is_aborted, is_late) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut machine = with_store(OVERLAP, Span(0), Level::NEWEST, OverlapEndAction::Hold);
+        machine.ok(consumer("edge", true));
+        let (credential, reader) = (name("orders-db"), Some(name("edge")));
+        machine.ok(RecordSecretRead { credential, version: 1, reader, address: String::new() });
+        if !is_late {
+            machine.ok(consumer("pipeline", true));
+        }
+        let id = machine.trigger();
+        machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
+        if is_aborted {
+            acknowledge(&mut machine, id);
+            machine.ok(AbortRotation { id, reason: "it fails".into() });
+            machine.perform(id, &[Step::Rollback]);
+        }
+        acknowledge(&mut machine, id);
+        if is_late {
+            machine.ok(consumer("pipeline", true));
+        } else {
+            let revision = machine.rotation(id).published_revision.unwrap();
+            machine.ok(WaiveReceipt {
+                consumer: name("pipeline"),
+                revision,
+                reason: "gone".into(),
+                lasts: Span(0),
+            });
+        }
+        watch_for(&mut machine, id, Span(OVERLAP.0 / 2), &idle());
+        assert_eq!(machine.stage(id), RotationStage::Drain, "{is_aborted}, {is_late}");
+        watch_for(&mut machine, id, OVERLAP, &idle());
+        assert_eq!(machine.stage(id), RotationStage::Retire, "{is_aborted}, {is_late}");
     }
 }

@@ -30,6 +30,7 @@ use crate::{
         },
     },
     resource::{
+        consumer::Consumer,
         credential::Credential,
         schedule::{OverlapEndAction, RotationPolicy},
     },
@@ -360,10 +361,16 @@ impl State {
     /// Whether the overlap runs its full length only for the readers of a store, who may need any time to switch.
     #[must_use]
     pub fn gives_store_readers_full_overlap(&self, rotation: &Rotation) -> bool {
-        let credential = self.credentials().get(&rotation.credential);
-        rotation.overlap_min == Span(0)
-            && self.protects_store_readers(rotation)
-            && credential.and_then(|it| self.has_consumer_for_store_readers(it)) == Some(false)
+        let Some(credential) = self.credentials().get(&rotation.credential) else { return false };
+        if rotation.overlap_min > Span(0) || !self.protects_store_readers(rotation) {
+            return false;
+        }
+        // A consumer that was declared later, or is waived, never confirms that anyone has switched.
+        let will_confirm = |consumer: &Consumer| {
+            rotation.published_revision.is_none_or(|it| it > consumer.since && !consumer.waived.contains(&it))
+        };
+        (rotation.is_reverted() || self.required_consumers_of(rotation).next().is_some())
+            && !self.representatives_of_store_readers(credential).any(will_confirm)
     }
 
     /// Whether the credential has stores whose readers are given time to switch.

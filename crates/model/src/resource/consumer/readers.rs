@@ -73,18 +73,18 @@ impl State {
         all.chain(first_reader).filter(is_still_allowed).collect()
     }
 
-    /// Whether a required consumer has never read the credential from Revolve, and so is taken to represent the readers
-    /// of its stores. `None` if no consumer is required.
-    #[must_use]
-    pub fn has_consumer_for_store_readers(&self, credential: &Credential) -> Option<bool> {
+    /// The required consumers that have never read the credential from Revolve, and so are taken to represent the readers
+    /// of its stores.
+    pub fn representatives_of_store_readers<'a>(
+        &'a self,
+        credential: &'a Credential,
+    ) -> impl Iterator<Item = &'a Consumer> {
         let readers = self.readers_of(credential);
-        self.consumers()
-            .values()
-            .filter(|it| {
-                it.required && it.subscription.covers_credential(&credential.name, &credential.target)
-            })
-            .map(|it| !readers.contains(&it.name))
-            .max()
+        self.consumers().values().filter(move |it| {
+            it.required
+                && it.subscription.covers_credential(&credential.name, &credential.target)
+                && !readers.contains(&it.name)
+        })
     }
 
     /// The credentials that some consumer has read.

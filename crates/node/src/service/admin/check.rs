@@ -132,7 +132,7 @@ pub(super) fn store_readers_notice(state: &State, credential: &Credential) -> Op
     if shows_use || has_minimum {
         return None;
     }
-    state.has_consumer_for_store_readers(credential)?.then(|| {
+    state.representatives_of_store_readers(credential).next().map(|_| {
         PreflightIssue::notice(format!(
             "a required consumer that does not read `{name}` from Revolve represents all readers of its stores, and the \
              target may not show who else uses the old login: if other applications read its stores, set the schedule's \
