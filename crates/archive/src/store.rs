@@ -1,7 +1,7 @@
 //! Stores, lists and fetches the files of an archive. They are named `CLUSTER/DIRECTORY/FILE`, so clusters can share one.
 
 use std::{
-    fs::{self, File},
+    fs::{self, File, TryLockError},
     io::{self, Write as _},
     path::{Path, PathBuf},
     time::SystemTime,
@@ -108,6 +108,37 @@ impl Archive {
             }
         };
         created.map_err(|error| self.storage_error(&error))
+    }
+
+    /// Creates a file, and holds a shared lock on it until the result is dropped. Returns `None` if the storage has no locks.
+    pub(crate) async fn lock_shared(
+        &self,
+        state: &State,
+        dir: &str,
+        name: &str,
+    ) -> Result<Option<File>, HistoryError> {
+        let Storage::Directory(root) = &self.storage else { return Ok(None) };
+        let lock = |path: &Path| {
+            let file = File::options().read(true).append(true).create(true).open(path)?;
+            Ok(file.try_lock_shared().is_ok().then_some(file))
+        };
+        write_in(root, state, (dir, name), lock).await.map_err(|error| self.storage_error(&error))
+    }
+
+    /// Whether the storage shows that a process holds a lock on the file.
+    pub(crate) async fn is_locked(&self, name: &str) -> Result<bool, HistoryError> {
+        let Storage::Directory(root) = &self.storage else { return Ok(false) };
+        let path = root.join(name);
+        // NFS grants an exclusive lock only on a file that is open for writing.
+        let is_locked = run_blocking(move || match File::options().append(true).open(path) {
+            Ok(file) => Ok(matches!(file.try_lock(), Err(TryLockError::WouldBlock))),
+            // A writer that runs as another user owns its file.
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied) => {
+                Ok(false)
+            }
+            Err(error) => Err(error),
+        });
+        is_locked.await.map_err(|error| self.storage_error(&error))
     }
 
     /// Fails if the archive is a directory that has lost the cluster's files.

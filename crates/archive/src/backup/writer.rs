@@ -2,13 +2,15 @@
 //!
 //! - The writer keeps the file `writers/TIMELINE.head` current. It describes the newest upload, so one request shows a node
 //!   whether its disks are older than the archive. The writer also rewrites it when idle, to show that it is running.
+//! - In a directory, the writer also holds a lock on `writers/TIMELINE.lock`. That shows a writer that is running but has
+//!   stalled, for example on a slow disk. Where the storage has no locks, only the head file shows a running writer.
 //! - A takeover creates `writers/TIMELINE.superseded` for every other timeline. These files are never changed or pruned.
 //!   The writer stores them again regularly, so that a bucket's lifecycle rule does not expire them.
 //! - The writer looks for that file after each upload and before it records the upload, so no rotation of a superseded
 //!   cluster gets past its wait for the archive.
-//! - The root key authenticates both kinds of files, because access to the archive must not be enough to stop a cluster.
+//! - The root key authenticates the head and `superseded` files, because access to the archive must not be enough to stop a cluster.
 
-use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, fs::File, io, sync::Arc, time::Duration};
 
 use model::{State, level::Level, table::RowRecord, time::Time};
 use workers::{
@@ -22,6 +24,7 @@ use crate::{Archive, HistoryError};
 const WRITERS_DIR: &str = "writers";
 const HEAD: &str = "head";
 const SUPERSEDED: &str = "superseded";
+const LOCK: &str = "lock";
 /// An empty file whose modification time shows the storage's own clock.
 const CLOCK_FILE: &str = "clock";
 /// The table number of the only row in these files. Its key is the file's name, so that no other file can stand in for it.
@@ -93,6 +96,11 @@ impl Archive {
         let stored = self.put(state, WRITERS_DIR, &name, self.encode_named(&name, newest, roots)?).await;
         // A full archive must not hide a takeover.
         self.check_not_superseded(state, roots).await.and(stored)
+    }
+
+    /// Shows other copies of the cluster that this process is running, until the returned file is dropped.
+    pub async fn lock_as_writer(&self, state: &State) -> Result<Option<File>, HistoryError> {
+        self.lock_shared(state, WRITERS_DIR, &file_name(state.timeline_id(), LOCK)).await
     }
 
     /// Fails if another copy of the cluster is running, or has archived changes that the restored `state` lacks.
@@ -295,7 +303,9 @@ impl Archive {
             return Err(HistoryError::RecentWrite { seconds_ago: silent_for.as_secs() });
         }
         tokio::time::sleep(remaining).await;
-        if self.modified_at(&head).await? == written { Ok(()) } else { Err(HistoryError::StillWriting) }
+        let is_running = self.modified_at(&head).await? != written
+            || self.is_locked(&file_path(&cluster, timeline, LOCK)).await?;
+        if is_running { Err(HistoryError::StillWriting) } else { Ok(()) }
     }
 
     fn encode_named(

@@ -1,6 +1,6 @@
 //! Connects a running node's log and keys to its archive.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{fs::File, path::PathBuf, sync::Arc, time::Duration};
 
 use archive::{
     Archive, HistoryError,
@@ -38,6 +38,8 @@ struct WriterSession {
     is_older_copy: bool,
     /// The entries of the last log file that this node has stored.
     last_log: Option<(u64, u64)>,
+    /// See [`Archive::lock_as_writer`].
+    lock: Option<File>,
     next_heartbeat: Instant,
     next_file_check: Instant,
 }
@@ -136,6 +138,7 @@ impl NodeArchive {
             head: position.newest.map(|upload| upload.info),
             is_older_copy: position.is_older_copy,
             last_log: None,
+            lock: None,
             next_heartbeat: Instant::now(),
             next_file_check: Instant::now() + FILE_CHECK_INTERVAL,
         }))
@@ -171,7 +174,11 @@ impl NodeArchive {
         session.head = session.head.take().into_iter().chain(upload).max_by_key(|info| info.applied);
         let Some(head) = &session.head else { return Ok(()) };
         session.next_heartbeat = Instant::now() + self.archive.heartbeat_interval();
-        self.archive.write_head(state, head, &self.keys.root_keys(state)).await
+        self.archive.write_head(state, head, &self.keys.root_keys(state)).await?;
+        if session.lock.is_none() {
+            session.lock = self.archive.lock_as_writer(state).await?;
+        }
+        Ok(())
     }
 
     async fn check_files_if_due(

@@ -46,6 +46,10 @@ async fn a_confirmation_is_refused_while_the_original_runs_or_has_newer_changes(
     let mut site = BackedUpNode::start("tokenLifetime: 1s").await;
     let (_server, copy) = restore_beside(&site, "").await;
     copy.assert_refused(CONFIRM, "--force");
+    // An original that has stalled writes no heartbeats, but may continue at any time.
+    site.server.as_mut().unwrap().pause();
+    copy.assert_refused(CONFIRM, "--force");
+    site.server.as_mut().unwrap().resume();
     site.node.run(&SingleNode::apply("Identity", "later", IDENTITY));
     site.stop().await;
     copy.assert_refused(CONFIRM, "that this one lacks");
