@@ -108,8 +108,10 @@ async fn sign_in_at_provider(app: &App, sign_in: &SignInMethod) -> Result<Secret
     // Verify the provider with the system's CAs, not the cluster's.
     let http = OutboundHttpClient::new(None, oauth::REQUEST_TIMEOUT)
         .map_err(|fault| anyhow!("failed to create the HTTP client for the provider: {fault}"))?;
+    let proxy = OutboundProxy::from_environment()
+        .map_err(|fault| CommandError::usage(fault.message, "correct the variable, or unset it"))?;
     let provider = OpenIdClient::discover(
-        http.with_proxy(OutboundProxy::from_environment()),
+        http.with_proxy(proxy),
         &sign_in.issuer,
         &sign_in.client_id,
         None,

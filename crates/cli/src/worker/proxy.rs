@@ -54,7 +54,8 @@ impl ProxyFlags {
 
     fn build_proxy(&self) -> Result<OutboundProxy, CommandError> {
         let mut proxy = match &self.proxy {
-            None => OutboundProxy::from_environment(),
+            None => OutboundProxy::from_environment()
+                .map_err(|fault| CommandError::usage(fault.message, "correct the variable, or unset it"))?,
             Some(url) => OutboundProxy::with_no_proxy_variable(url).map_err(|_| {
                 CommandError::usage(
                     "--proxy must have the form http://HOST:PORT",

@@ -26,7 +26,8 @@ pub(super) fn custom_http_client(
     operation_timeout: Duration,
 ) -> Option<SharedHttpClient> {
     let outbound = OutboundSettings::installed();
-    if outbound.proxy.is_none() && outbound.ca_file.is_none() {
+    // The default client would ignore an invalid proxy in the environment, whereas ours reports it.
+    if outbound.proxy.is_none() && outbound.ca_file.is_none() && OutboundProxy::from_environment().is_ok() {
         return None;
     }
     let http = proxied_client(connect_timeout);
@@ -43,8 +44,10 @@ pub(super) fn custom_http_client(
 
 /// Uses the node's proxy or, like the SDK's default client, the one in the environment.
 pub(super) fn proxied_client(timeout: Duration) -> Result<OutboundHttpClient, Fault> {
-    let proxy = OutboundSettings::installed().proxy.clone();
-    let proxy = proxy.unwrap_or_else(|| Arc::new(OutboundProxy::from_environment()));
+    let proxy = match &OutboundSettings::installed().proxy {
+        Some(proxy) => Arc::clone(proxy),
+        None => Arc::new(OutboundProxy::from_environment()?),
+    };
     Ok(OutboundHttpClient::new(None, timeout)?.with_proxy(proxy))
 }
 

@@ -29,6 +29,7 @@ const MAX_HEADERS: usize = 100;
 const MAX_ADDRESSES: usize = 4;
 /// DNS timeout for a name that the proxy resolves itself. The node may be unable to resolve the name at all.
 const DNS_TIMEOUT: Duration = Duration::from_secs(2);
+const URL_FORM: &str = "write `http://HOST:PORT`";
 
 #[derive(Debug)]
 pub struct OutboundProxy {
@@ -67,14 +68,13 @@ enum TunnelError {
 impl OutboundProxy {
     /// Each of `exceptions` is an address, a network, or a domain with its subdomains. Errors never quote `url`.
     pub fn new(url: &str, exceptions: &[String]) -> Result<Self, &'static str> {
-        const FORM: &str = "write `http://HOST:PORT`";
-        let url = Url::parse(url).map_err(|_| FORM)?;
+        let url = Url::parse(url).map_err(|_| URL_FORM)?;
         if !url.username().is_empty() || url.password().is_some() {
             return Err("it contains credentials: give `proxy_user` and `proxy_password_file` instead");
         }
         let is_bare = url.path() == "/" && url.query().is_none() && url.fragment().is_none();
         if url.scheme() != "http" || !is_bare || url.as_str().parse::<Uri>().is_err() {
-            return Err(FORM);
+            return Err(URL_FORM);
         }
         let exceptions: Vec<&str> =
             exceptions.iter().map(|exception| exception.trim_start_matches('*')).collect();
@@ -82,29 +82,33 @@ impl OutboundProxy {
             .https(url.to_string())
             .no(exceptions.join(","))
             .build_strict()
-            .map_err(|_| FORM)?;
+            .map_err(|_| URL_FORM)?;
         Ok(Self { matcher, login: None, resolves_names: false, no_proxy_setting: "outbound.no_proxy" })
     }
 
-    /// Reads `HTTPS_PROXY`, `ALL_PROXY` and `NO_PROXY`, in upper or lower case.
-    #[must_use]
-    pub fn from_environment() -> Self {
-        Self::except_no_proxy(first_env_var(&["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"]))
+    /// Reads `HTTPS_PROXY`, `ALL_PROXY` and `NO_PROXY`, in upper or lower case. Errors never quote the address.
+    pub fn from_environment() -> Result<Self, Fault> {
+        let url = first_env_var(&["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"]);
+        Self::except_no_proxy(&url, first_env_var(&["NO_PROXY", "no_proxy"])).ok_or_else(|| {
+            Fault::permanent(
+                "`HTTPS_PROXY` or `ALL_PROXY` is not a valid address: write `http://USER:PASSWORD@HOST:PORT`, with \
+                 symbols in the password percent-encoded",
+            )
+        })
     }
 
     /// The proxy at `url`, with the exceptions in `NO_PROXY`. Errors never quote `url`.
     pub fn with_no_proxy_variable(url: &str) -> Result<Self, &'static str> {
-        Self::new(url, &[]).map(|_| Self::except_no_proxy(url.to_owned()))
+        Self::new(url, &[])?;
+        Self::except_no_proxy(url, first_env_var(&["NO_PROXY", "no_proxy"])).ok_or(URL_FORM)
     }
 
-    fn except_no_proxy(url: String) -> Self {
-        let mut exceptions = first_env_var(&["NO_PROXY", "no_proxy"]);
-        // The matcher applies `*` only to host names, so all addresses are added.
-        if exceptions.trim() == "*" {
-            exceptions.push_str(",0.0.0.0/0,::/0");
-        }
-        let matcher = Matcher::builder().https(url).no(exceptions).build_lossy();
-        Self { matcher, login: None, resolves_names: false, no_proxy_setting: "NO_PROXY" }
+    /// Returns `None` if `url` is invalid, because ignoring it would bypass the proxy.
+    fn except_no_proxy(url: &str, exceptions: String) -> Option<Self> {
+        // The matcher would apply `*` only to host names, and not to addresses.
+        let url = if exceptions.trim() == "*" { "" } else { url.trim() };
+        let matcher = Matcher::builder().https(url.to_owned()).no(exceptions).build_strict().ok()?;
+        Some(Self { matcher, login: None, resolves_names: false, no_proxy_setting: "NO_PROXY" })
     }
 
     #[must_use]
@@ -330,6 +334,25 @@ mod tests {
             ["proxy:3128", "https://proxy", "socks5://proxy", "http://proxy/a.pac", "http://u:hunter2@p"]
         {
             assert!(!OutboundProxy::new(url, &[]).unwrap_err().contains("hunter2"), "{url}");
+        }
+    }
+
+    #[test]
+    fn an_invalid_proxy_in_the_environment_is_not_bypassed() {
+        for (url, exceptions, is_proxied) in [
+            ("", "", Some(false)),
+            ("proxy.example:3128", "", Some(true)),
+            (" http://proxy.example:3128/\r", "", Some(true)),
+            ("http://proxy.example:3128", "*", Some(false)),
+            ("htp://proxy.example:3128", "", None),
+            ("http://user:pass word@proxy.example:3128", "", None),
+            ("\"http://proxy.example:3128\"", "", None),
+            ("htp://proxy.example:3128", "*", Some(false)),
+        ] {
+            let proxy = OutboundProxy::except_no_proxy(url, exceptions.to_owned());
+            for host in ["vault.example", "192.0.2.1"] {
+                assert_eq!(proxy.as_ref().map(|it| it.handles(host)), is_proxied, "{url}, {exceptions}");
+            }
         }
     }
 
