@@ -180,11 +180,19 @@ impl ReadRequest {
         let convert = |input: Input| input.into_message().map_err(malformed);
         let message = match parameters {
             Parameters::Unread => Message::default(),
-            Parameters::Query(query) => convert(serde_urlencoded::from_str(&query).map_err(malformed)?)?,
+            Parameters::Query(query) => convert(parse_query(&query).map_err(malformed)?)?,
             Parameters::Body(body) => convert(serde_path_to_error::deserialize(body).map_err(malformed)?)?,
         };
         Ok(Request::from_parts(metadata, extensions, message))
     }
+}
+
+/// An error names the parameter.
+pub(super) fn parse_query<T: DeserializeOwned>(
+    query: &str,
+) -> Result<T, serde_path_to_error::Error<serde_urlencoded::de::Error>> {
+    let pairs = url::form_urlencoded::parse(query.as_bytes());
+    serde_path_to_error::deserialize(serde_urlencoded::Deserializer::new(pairs))
 }
 
 /// Not inlined, so that each operation does not compile its own copy.

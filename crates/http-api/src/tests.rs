@@ -168,6 +168,13 @@ async fn reading_before_the_retained_history_points_to_the_snapshot() {
 }
 
 #[tokio::test]
+async fn a_malformed_query_parameter_is_named() {
+    let (status, problem) = TestApi::new().request_json("gate", "GET", "/v1/feed?after=abc", None).await;
+    assert_eq!(status, StatusCode::BAD_REQUEST);
+    assert!(problem["detail"].as_str().unwrap().contains("after: "), "{problem}");
+}
+
+#[tokio::test]
 async fn unauthenticated_callers_and_wrong_roles_are_refused_before_parsing() {
     let api = TestApi::new();
     for (method, path) in [("GET", "/v1/status"), ("POST", "/v1/revocations"), ("GET", "/v1/feed")] {

@@ -37,7 +37,7 @@ impl Default for UserSearch {
 
 impl UserSearch {
     pub(super) fn from_query(query: &str) -> Result<Self, ScimError> {
-        serde_urlencoded::from_str(query)
+        crate::operation::parse_query(query)
             .map_err(|error| ScimError::bad_request("invalidValue", format!("invalid query: {error}")))
     }
 
