@@ -10,7 +10,7 @@ pub(super) const WORDING: &[(NoteCode, &str)] = &[
     (NoteCode::RetryRequested, "resumed on request"),
     (NoteCode::DeferralOverridden, "resumed on request despite its window or a freeze"),
     (NoteCode::NoJobAwaited, "no longer waits for a job"),
-    (NoteCode::Reversed, "reversed by a revocation"),
+    (NoteCode::Reversed, "a version was revoked, so this rotation ends that version first"),
     (NoteCode::AcknowledgementsMissing, "the overlap ended without an acknowledgement from {consumers}"),
     (NoteCode::RetiredByPolicy, "the rotation continues anyway, as its policy says"),
     (NoteCode::FailurePersists, "the failure persists, so the rotation rolls back"),

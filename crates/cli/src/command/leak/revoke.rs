@@ -155,7 +155,8 @@ impl RevokeLeaksArgs {
             (true, _) => ("", "Each credential's `onLeak` policy decides whether and when it is revoked."),
             (_, true) => (
                 "replace-first",
-                "A leaked value keeps working until its consumers have switched, or until its deadline.",
+                "A leaked value keeps working until its consumers have switched, or until its deadline. If an earlier \
+                 version is still in its overlap, that version may end first, even while it is in use.",
             ),
             _ => (
                 "revoke",

@@ -54,9 +54,8 @@ pub(super) fn find_drift(
         let description = format!("another value under `{key}`");
         return Some(StoreDrift { description, kind: DriftKind::OwnedKeys });
     }
-    let description = format!("another login of `{}`", user.escape_debug());
     if published.former_logins.iter().any(|former| is_same_login(former, &login)) {
-        return Some(StoreDrift { description, kind: DriftKind::Former });
+        return Some(StoreDrift::of_former_login(&login));
     }
     // In a store that holds only strings, the version is a string too.
     let version =
@@ -66,9 +65,11 @@ pub(super) fn find_drift(
     if is_ours && version > u64::from(bundle.version) {
         return Some(StoreDrift { description: format!("version {version}"), kind: DriftKind::Newer });
     }
-    let is_earlier = is_ours && version < u64::from(bundle.version);
-    let kind = if is_earlier { DriftKind::Earlier(login) } else { DriftKind::Login(login) };
-    Some(StoreDrift { description, kind })
+    if is_ours && version < u64::from(bundle.version) {
+        let description = format!("an earlier login of `{}`", user.escape_debug());
+        return Some(StoreDrift { description, kind: DriftKind::Earlier(login) });
+    }
+    Some(StoreDrift::of_other_login(login))
 }
 
 /// Whether Revolve has not written the secret (it has no key `credential`), but it already holds the bundle's login.
@@ -102,16 +103,22 @@ pub(super) fn find_drift_in_place(
         login.principal == bundle.login.principal && login.password() == bundle.login.password()
     };
     let login = bundle.logins_in(stored).into_iter().find(|login| !is_current(login))?;
-    let description = format!("another login of `{}`", login.principal.escape_debug());
     // Only the passwords are compared, because the secret may hold a key without its id.
     let is_former = published.former_logins.iter().any(|former| former.password() == login.password());
-    Some(StoreDrift {
-        description,
-        kind: if is_former { DriftKind::Former } else { DriftKind::Login(login) },
-    })
+    Some(if is_former { StoreDrift::of_former_login(&login) } else { StoreDrift::of_other_login(login) })
 }
 
 impl StoreDrift {
+    fn of_former_login(login: &Login) -> Self {
+        let description = format!("the replaced login of `{}`", login.principal.escape_debug());
+        Self { description, kind: DriftKind::Former }
+    }
+
+    fn of_other_login(login: Login) -> Self {
+        let description = format!("another login of `{}`", login.principal.escape_debug());
+        Self { description, kind: DriftKind::Login(login) }
+    }
+
     /// `password` is what readers get from a store of single values, of which at least one has changed.
     pub(super) fn of_value(published: &Publication, password: SecretString) -> Self {
         let (current, text) = (&published.version.login, password.expose_secret());
