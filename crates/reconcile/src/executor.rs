@@ -179,13 +179,14 @@ impl StepExecutor for NodeExecutor {
         &'a self,
         state: &'a State,
         credential: &'a CredentialName,
+        now: Time,
         timeout: Duration,
     ) -> BoxFuture<'a, StoreCheckReport> {
         Box::pin(async move {
             let row = state.credentials().get(credential).filter(|stored| !stored.stores.is_empty());
             // A store may have the only copy of a key that a restore has lost.
             let row = row.filter(|stored| state.reason_to_withhold(stored).is_none());
-            match row.map(|stored| task::build_publication(state, &*self.keys, stored)) {
+            match row.map(|stored| task::build_publication_at(state, &*self.keys, stored, now)) {
                 Some(Ok(publication)) => {
                     workers::check_stores(
                         publication,

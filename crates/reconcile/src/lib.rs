@@ -149,6 +149,7 @@ pub trait StepExecutor: Send + Sync + 'static {
         &'a self,
         _state: &'a State,
         _credential: &'a CredentialName,
+        _now: Time,
         _timeout: Duration,
     ) -> BoxFuture<'a, StoreCheckReport> {
         Box::pin(async { StoreCheckReport::default() })

@@ -301,8 +301,8 @@ pub struct Publication {
     pub version: OpenedVersion,
     /// Whether a rotation has written it to the stores. An adopted value is wherever people have put it.
     pub is_written: bool,
-    /// When Revolve last wrote the stores, if a value has ended since then without a check of them.
-    pub unchecked_write: Option<Time>,
+    /// How long ago Revolve last wrote the stores, if a value has ended since then without a check of them.
+    pub unchecked_write_age: Option<Span>,
     /// The credential's users.
     pub users: Vec<String>,
     /// The earlier versions whose secrets are still kept.

@@ -167,7 +167,7 @@ pub(super) fn context(config: StoreConfig, path: &str, target: &Target) -> Rotat
         access: Some(login("admin", "administrator").material),
         version: version(2),
         is_written: true,
-        unchecked_write: None,
+        unchecked_write_age: None,
         users: vec!["app".into()],
         former_logins: vec![version(1).login],
         ring: None,

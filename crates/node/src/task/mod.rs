@@ -452,6 +452,18 @@ fn secret_ownership(state: &State) -> SecretOwnership {
     })
 }
 
+/// Like [`build_publication`], for a check outside a rotation. `now` is the cluster's clock, because the time of the state
+/// stands still between commands.
+pub fn build_publication_at(
+    state: &State,
+    secrets: &dyn SecretCipher,
+    credential: &Credential,
+    now: Time,
+) -> Result<Publication, TaskError> {
+    let unchecked_write_age = state.unchecked_store_write(credential).map(|written| now.since(written));
+    Ok(Publication { unchecked_write_age, ..build_publication(state, secrets, credential)? })
+}
+
 /// Returns what a credential's stores should contain: the current version, or else the next one, which has no secret
 /// yet.
 pub fn build_publication(
@@ -477,7 +489,7 @@ pub fn build_publication(
         access: access::target_access(state, secrets, &target)?,
         target,
         is_written: stored.is_some_and(|stored| stored.verified.is_some()),
-        unchecked_write: state.unchecked_store_write(credential),
+        unchecked_write_age: None,
         version,
         users: credential.strategy.usernames().into_iter().map(str::to_owned).collect(),
         former_logins: former.into_iter().flatten().map(|version| version.login).collect(),

@@ -79,6 +79,7 @@ impl StepExecutor for FakeProber {
         &'a self,
         _: &'a State,
         credential: &'a CredentialName,
+        _: Time,
         _: Duration,
     ) -> BoxFuture<'a, StoreCheckReport> {
         self.stores.lock().unwrap().push(credential.to_string());

@@ -4,10 +4,7 @@
 mod drift;
 mod single_value;
 
-use std::{
-    sync::Arc,
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use model::{
@@ -378,10 +375,7 @@ async fn repair_values(
     }
     let (bundle, path) = (published.bundle(placement)?, placement.path.as_str());
     let Some(password) = store.find_changed_value(path, &bundle).await? else {
-        let Some(written) = published.unchecked_write else { return Ok(StoreStatus::InSync) };
-        // The cluster's time stands still between commands, so it would make the write seem too recent.
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let written_ago = Time(now.as_secs().saturating_mul(1_000)).since(written);
+        let Some(written_ago) = published.unchecked_write_age else { return Ok(StoreStatus::InSync) };
         return confirm_unchanged(published, placement, tools, store, written_ago, repair_mode).await;
     };
     let drift = StoreDrift::of_value(published, password);

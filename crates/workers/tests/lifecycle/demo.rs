@@ -170,7 +170,7 @@ async fn a_failing_store_holds_up_a_rollback_only_if_no_later_step_repairs_it() 
         access: None,
         version: second,
         is_written: true,
-        unchecked_write: None,
+        unchecked_write_age: None,
         users: vec!["app".into()],
         former_logins: vec![first.login],
         ring: None,

@@ -266,7 +266,7 @@ async fn inspect_stores(
     else {
         return Ok(StoreCheckReport::default());
     };
-    let publication = task::build_publication(state, &*call.context.keys, credential);
+    let publication = task::build_publication_at(state, &*call.context.keys, credential, call.now());
     let publication = publication.map_err(|error| CallError::Keys(error.to_string()))?;
     let tools = Arc::clone(&call.context.tools);
     Ok(workers::check_stores(publication, tools, TIMEOUT, RepairMode::Never).await)

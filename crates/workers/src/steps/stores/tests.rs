@@ -160,7 +160,7 @@ async fn published() -> (provider_demo::DemoService, Publication) {
         access: Some(admin.material),
         version: OpenedVersion { number: 2, login: login("app", "second-one") },
         is_written: true,
-        unchecked_write: None,
+        unchecked_write_age: None,
         users: vec!["app".into()],
         former_logins: Vec::new(),
         stores: vec![placement],
@@ -202,9 +202,9 @@ async fn a_changed_write_only_store_is_repaired_after_a_revocation() {
     let (_service, mut published) = published().await;
     let memory = MemoryStore::default();
     for (write, age, is_repaired) in
-        [(None, 0, false), (Some(Time(0)), u64::MAX, false), (Some(Time(0)), 0, true)]
+        [(None, 0, false), (Some(Span(60_000)), 58_000, false), (Some(Span(60_000)), 50_000, true)]
     {
-        published.unchecked_write = write;
+        published.unchecked_write_age = write;
         memory.put(json!({ "age": age }));
         let report = run_check(&published, &memory, RepairMode::WhereSafe).await;
         assert_eq!(report.repaired.concat().contains("store `vault`"), is_repaired, "{report:?}");
