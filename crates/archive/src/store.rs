@@ -133,7 +133,9 @@ impl Archive {
         let is_locked = run_blocking(move || match File::options().append(true).open(path) {
             Ok(file) => Ok(matches!(file.try_lock(), Err(TryLockError::WouldBlock))),
             // A writer that runs as another user owns its file.
-            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied) => {
+            Err(error)
+                if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied) =>
+            {
                 Ok(false)
             }
             Err(error) => Err(error),

@@ -205,7 +205,8 @@ async fn check_stores(
         stored.current == Some(version) && stored.rotation.is_none() && !stored.stores.is_empty()
     };
     state.credentials().get(credential).filter(is_current)?;
-    let result = context.executor.check_stores(state, credential, context.runtime.now(), STORES_TIMEOUT).await;
+    let result =
+        context.executor.check_stores(state, credential, context.runtime.now(), STORES_TIMEOUT).await;
     for repair in &result.repaired {
         tracing::warn!(%credential, mended = repair, "a store did not hold the version in use");
     }

@@ -110,14 +110,9 @@ async fn sign_in_at_provider(app: &App, sign_in: &SignInMethod) -> Result<Secret
         .map_err(|fault| anyhow!("failed to create the HTTP client for the provider: {fault}"))?;
     let proxy = OutboundProxy::from_environment()
         .map_err(|fault| CommandError::usage(fault.message, "correct the variable, or unset it"))?;
-    let provider = OpenIdClient::discover(
-        http.with_proxy(proxy),
-        &sign_in.issuer,
-        &sign_in.client_id,
-        None,
-    )
-    .await
-    .map_err(sign_in_error)?;
+    let provider = OpenIdClient::discover(http.with_proxy(proxy), &sign_in.issuer, &sign_in.client_id, None)
+        .await
+        .map_err(sign_in_error)?;
     let scope = scope_for(&sign_in.scope, &provider.metadata.scopes_supported);
     let code = provider.begin_device_flow(scope).await.map_err(sign_in_error)?;
     let id_token = wait_for_confirmation(app, &code, async || provider.poll(&code.device_code).await).await?;

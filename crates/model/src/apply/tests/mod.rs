@@ -63,6 +63,7 @@ mod policy;
 mod properties;
 mod reach;
 mod receipts;
+mod refused_version;
 mod released;
 mod renewal;
 mod retention;

@@ -27,6 +27,7 @@ pub(super) mod overlap;
 mod overtake;
 pub(super) mod pending_retirement;
 mod places;
+mod refused_version;
 mod reorder;
 mod replay;
 mod replica_session;

@@ -43,6 +43,9 @@ impl State {
             rotation.used_by.clear();
         }
         self.track_retirement(&mut rotation, outcome);
+        if self.roll_back_if_refused(&rotation, outcome) {
+            return Ok(CommandEffect::Changed);
+        }
         if matches!(outcome, StepOutcome::InUse { .. }) && self.has_fallback_version(&rotation) {
             self.reopen_overlap(rotation, outcome);
         } else if let StepOutcome::Unfinished(UnfinishedStep::StoreRepaired { repairs }) = outcome {

@@ -1,0 +1,53 @@
+//! A store hands out only one version, and its readers cannot fall back to another. So if the target refuses the new version
+//! while the old one still works, a rotation with stores rolls back, which writes the old version to them again. This
+//! applies from feature level 6 on.
+//!
+//! - It takes two refusals in a row, because a server can refuse a valid login for a moment.
+//! - Where an abort is not possible, or has failed before, the rotation only keeps the old version.
+
+use super::{Rotation, RotationEvent, RotationStage, transition};
+use crate::{
+    State,
+    finding::Kind,
+    note::note,
+    process::attempt::{KeepReason, StepFailure, StepOutcome},
+};
+
+impl State {
+    /// Starts the rollback if `outcome` calls for one, and returns whether it did.
+    pub(super) fn roll_back_if_refused(&mut self, rotation: &Rotation, outcome: &StepOutcome) -> bool {
+        if !is_refused_again(rotation, outcome) || !self.can_return_stores_to_old_version(rotation) {
+            return false;
+        }
+        let completed = rotation.completed_stages.without(RotationStage::Drain);
+        let Ok((next, completed_stages)) =
+            transition(RotationStage::Drain, RotationEvent::AbortRequested, rotation.order, completed)
+        else {
+            return false;
+        };
+        let mut rotation = Rotation { completed_stages, ..rotation.clone() };
+        (rotation.progress.attempt, rotation.progress.retry) = (None, rotation.progress.retry.reset());
+        self.add_history_entry(&mut rotation, outcome.note());
+        let note = note!(RefusedVersionRolledBack, rotation.credential);
+        self.add_history_entry(&mut rotation, note.clone());
+        self.record_credential_finding(&rotation.credential, Kind::StoreOutdated, "refused", note);
+        self.enter_rotation_stage(rotation, next);
+        true
+    }
+
+    fn can_return_stores_to_old_version(&self, rotation: &Rotation) -> bool {
+        self.can_watch(rotation)
+            && self.must_confirm_stores(rotation)
+            && self.must_confirm_survivor(rotation)
+            && (rotation.stage == RotationStage::Drain || self.has_kept_old_version(rotation))
+            && self.version_in_use(rotation).is_some()
+            && self.why_no_return(rotation).is_none()
+            && rotation.history.iter().all(|entry| entry.stage != RotationStage::Rollback)
+    }
+}
+
+fn is_refused_again(rotation: &Rotation, outcome: &StepOutcome) -> bool {
+    let is_refusal = |failure: &StepFailure| failure.kept == Some(KeepReason::NewValueRefused);
+    matches!(outcome, StepOutcome::Failed { failure, .. } if is_refusal(failure))
+        && rotation.progress.retry.last_failure.as_ref().is_some_and(is_refusal)
+}
