@@ -110,6 +110,19 @@ impl InstallPlan {
         apt::install(&Vec::from_iter(self.debian.iter().copied()))
     }
 
+    fn add_system_package(&mut self, package: DebianPackage) {
+        if package.find().is_some() {
+            return;
+        }
+        if let Some((file, release)) = catalog::NEWER_THAN_DEBIAN.iter().find(|it| it.0 == package.file) {
+            self.problems.insert(format!(
+                "`{file}` is missing, and Debian 12's version is too old. Put {release} on your PATH"
+            ));
+        } else {
+            self.debian.insert(package.name);
+        }
+    }
+
     fn add(&mut self, tool: Tool) {
         match tool {
             Tool::File(variable, _)
@@ -117,11 +130,7 @@ impl InstallPlan {
             | Tool::Source(variable, _)
             | Tool::Sid(variable, _)
                 if std::env::var_os(variable).is_some() => {}
-            Tool::Program(package) | Tool::File(_, package) => {
-                if package.find().is_none() {
-                    self.debian.insert(package.name);
-                }
-            }
+            Tool::Program(package) | Tool::File(_, package) => self.add_system_package(package),
             Tool::Python(_, venv, _) if !venv.is_ready() => {
                 self.debian.extend(venv::missing_package());
                 self.local.insert(format!("the Python environment `{}`", venv.name));

@@ -315,6 +315,15 @@ pub const MCP: Tools = &[
 ];
 
 // Other tools
+/// The programs that the suites do not install, each with the release that they need.
+pub const NEWER_THAN_DEBIAN: &[(&str, &str)] = &[
+    ("python3", "Python 3.15"),
+    ("go", "Go 1.27"),
+    ("java", "JDK 25"),
+    ("javac", "JDK 25"),
+    ("node", "Node.js 26"),
+    ("npm", "Node.js 26"),
+];
 pub const PYTHON: Tools = &[program("python3", "python3")];
 pub const NODE: Tools = &[program("node", "nodejs"), program("npm", "npm")];
 pub const MAVEN: Tool = program("mvn", "maven");
