@@ -18,7 +18,7 @@ use crate::{
     outcome::{CommandEffect, CommandOutcome},
     process::{
         attempt::{PlaceObservation, PlaceStatus},
-        rotation::{Rotation, RotationCause, RotationOrder},
+        rotation::{Rotation, RotationCause, RotationOrder, RotationStage},
     },
     resource::credential::{Credential, Strategy, Version, VersionState},
     time::Time,
@@ -157,11 +157,10 @@ impl State {
         {
             return;
         }
-        // An open rotation may explain the refusal.
-        let Some(credential) = self.credentials().get(name).filter(|it| it.rotation.is_none()).cloned()
-        else {
+        if self.open_rotation_of(name).is_some_and(may_explain_refusal) {
             return;
-        };
+        }
+        let Some(credential) = self.credentials().get(name).cloned() else { return };
         let Strategy::Overlapping { username } = &credential.strategy else {
             return self.report_overwritten_password(&credential);
         };
@@ -305,6 +304,13 @@ impl State {
 
 fn revival_object(login: &EndedLogin) -> String {
     format!("credential/{}/{}/enabled", login.credential, login.principal)
+}
+
+/// Whether the rotation may be changing the current version at the target. It is not if it only has the old one left to end.
+fn may_explain_refusal(rotation: &Rotation) -> bool {
+    rotation.order != RotationOrder::OverlapFirst
+        || !rotation.completed_stages.contains(RotationStage::Publish)
+        || rotation.completed_stages.contains(RotationStage::Rollback)
 }
 
 fn former_values_object(name: &CredentialName) -> String {

@@ -402,6 +402,24 @@ fn a_refused_replacement_leaves_a_finding_about_the_revoked_password_of_its_user
     }
 }
 
+#[test]
+fn a_refusal_during_an_overlap_leaves_that_finding_too() {
+    let mut machine = at_newest_level(Machine::alternating());
+    let id = machine.trigger();
+    machine.run(id);
+    machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::KeyCompromise));
+    machine.run(id);
+    let id = machine.trigger();
+    machine.run(id);
+    assert_eq!(machine.stage(id), RotationStage::Drain);
+    machine.wait(Span::minutes(1));
+    let mut check = check_of_second_version(Liveness::Refused);
+    check.login_checks[0].version = 3;
+    machine.ok_by("system", check);
+    let texts = finding_texts(&machine, Kind::EndOutstanding);
+    assert!(texts.iter().any(|text| text.contains("revoked version 1")), "{texts:?}");
+}
+
 /// A credential with a store, whose first user has just been reported as enabled again.
 fn revived_with_store(was_revoked: bool, current: Liveness) -> Machine {
     let mut machine = at_newest_level(Machine::alternating());

@@ -25,6 +25,10 @@ impl State {
         else {
             return false;
         };
+        // The rollback makes another version current, so no later login check would report this refusal.
+        if self.credentials().get(&rotation.credential).is_some_and(|it| !self.is_current_refused(it)) {
+            self.report_unwatched_values(&rotation.credential);
+        }
         let mut rotation = Rotation { completed_stages, ..rotation.clone() };
         (rotation.progress.attempt, rotation.progress.retry) = (None, rotation.progress.retry.reset());
         self.add_history_entry(&mut rotation, outcome.note());
