@@ -19,8 +19,11 @@ if [ "$(uname -m)" != aarch64 ] && [ "$(od -An -j18 -N1 -tu1 "$program" | tr -d 
 else
     # `libc.so.6 => /lib/x86_64-linux-gnu/libc.so.6 (0x…)`, and the loader: `/lib64/ld-linux-x86-64.so.2 (0x…)`.
     ldd "$program" | sed -n 's/^\t\(.* => \)\{0,1\}\(\/[^ ]*\) (.*$/\2/p' | while read -r library; do
-        mkdir -p "$root$(dirname "$library")"
-        cp -L "$library" "$root$library"
+        # The image has no ld.so.cache, so the loader would not find a library in a directory such as /opt/gcc/lib.
+        case $library in
+            /lib/* | /lib64/* | /usr/lib/"$(uname -m)"-linux-gnu/*) install -D "$library" "$root$library" ;;
+            *) install -D -t "$root/lib/$(uname -m)-linux-gnu" "$library" ;;
+        esac
     done
 fi
 
