@@ -135,6 +135,11 @@ async fn resolve(app: &App<'_>, slow: &App<'_>, mishap: Mishap) {
         Mishap::PodsCrash => app.add_replica("orders", 3).await,
         Mishap::PodsUnready => {
             app.patch_as("kubectl", "deployments/orders", &json!({ "spec": { "replicas": 0 } }));
+            app.delete("pods/orders-2");
+            app.wait_for_binding("Deployment/orders failed with version 2, and has not worked since").await;
+            assert!(app.has_first_login().await, "no pod has worked with the new login since");
+            app.patch_as("kubectl", "deployments/orders", &json!({ "spec": { "replicas": 1 } }));
+            app.add_replica("orders", 3).await;
         }
     }
 }

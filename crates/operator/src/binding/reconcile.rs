@@ -208,7 +208,8 @@ impl<'a> BindingPass<'a> {
             is_old_login_dead,
             ..self.rollout(value, arrival)?
         };
-        let mut state = self.advance(bound, &mut rollout).await?;
+        let state = self.advance(bound, &mut rollout).await?;
+        let mut state = self.track_failures(bound, &rollout, digest, state);
         let may_abort = bound.may_keep_old_login
             && value.ring().is_none()
             && bound.previous_version() < Some(value.version);
@@ -230,6 +231,32 @@ impl<'a> BindingPass<'a> {
         self.check_next_delivery(bound, secret, &rollout, digest).await?;
         self.check_username_is_read(&bound.credential, value, secret)?;
         Ok(state)
+    }
+
+    /// Keeps the failures in the status, for as long as they can keep the old login working.
+    fn track_failures(
+        &mut self,
+        bound: &BoundCredential,
+        rollout: &SecretRollout,
+        digest: &str,
+        mut state: RolloutState,
+    ) -> RolloutState {
+        let mut failed = mem::take(&mut self.status.failed_workloads);
+        let has_same_values = self.status.failed_values_digest.take().is_some_and(|it| it == digest);
+        if !bound.may_keep_old_login {
+            return state;
+        }
+        if !has_same_values {
+            failed.clear();
+        }
+        let users = self.users();
+        for ignored in self.all_users().workloads.keys().filter(|id| !users.workloads.contains_key(id)) {
+            failed.remove(&ignored.to_string());
+        }
+        state = rollout.track_failures(&users, &mut failed, state);
+        self.status.failed_values_digest = (!failed.is_empty()).then(|| digest.to_owned());
+        self.status.failed_workloads = failed;
+        state
     }
 
     pub(super) async fn read_secret(

@@ -1,5 +1,6 @@
 //! Decides how far a rollout has come and what it needs next. It has no I/O, and takes the time as an argument.
 
+mod failures;
 mod health;
 
 use std::{

@@ -1,6 +1,9 @@
 //! The custom resource `CredentialBinding`.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use k8s_openapi::{
     apiextensions_apiserver::pkg::apis::apiextensions::v1::{CustomResourceDefinition, JSON},
@@ -96,6 +99,12 @@ pub struct BindingStatus {
     /// The keys of the Secret that are bound. Empty if the users of every key count.
     #[serde(default)]
     pub keys: Vec<String>,
+    /// The workloads that have failed with a new value while the old one works, and have not worked since.
+    #[serde(default)]
+    #[schemars(with = "Vec<String>")]
+    pub failed_workloads: BTreeSet<String>,
+    /// Identifies the values with which they have failed.
+    pub failed_values_digest: Option<String>,
     /// The running job that rotations wait for.
     pub awaited_job: Option<String>,
     /// The keys of the Secret that hold the password, but that no binding writes.

@@ -110,6 +110,12 @@ pub struct WorkloadSummary {
     pub lacks_readiness_check: bool,
     /// Whether its controller stops all old pods before it starts a new one.
     pub recreates_pods: bool,
+    /// For a Job or a CronJob whose last run has had a failure and no success: when that run began.
+    pub failed_run: Option<Timestamp>,
+    /// For a CronJob: when a run last completed.
+    pub last_success: Option<Timestamp>,
+    /// For a Job: the CronJob that has created it.
+    pub cron_job: Option<WorkloadId>,
 }
 
 /// The kinds of objects that can use a Secret.
@@ -282,6 +288,7 @@ fn summarize_workload(
     let replicas = spec["replicas"].as_u64().or(status["desiredNumberScheduled"].as_u64());
     let replicas = replicas.unwrap_or(u64::from(kind == ARGO_ROLLOUT));
     let is_deleted = workload.metadata.deletion_timestamp.is_some();
+    let cron_job = workload.owner_references().iter().find(|owner| owner.kind == "CronJob");
     let holds = [
         (spec["paused"] == true, "it is paused, so resume it"),
         (spec["updateStrategy"]["type"] == "OnDelete", "its update strategy is OnDelete, so delete its pods"),
@@ -314,6 +321,21 @@ fn summarize_workload(
         has_template: spec["workloadRef"].is_null(),
         lacks_readiness_check: !kind.ends_with("Job") && lacks_readiness_check(spec, template),
         recreates_pods: spec["strategy"]["type"] == "Recreate",
+        failed_run: failed_run(kind, status),
+        last_success: parse_time(&status["lastSuccessfulTime"]),
+        cron_job: cron_job.map(|owner| WorkloadId { kind: owner.kind.clone(), name: owner.name.clone() }),
+    }
+}
+
+fn failed_run(kind: &str, status: &Value) -> Option<Timestamp> {
+    let has_any = |field: &str| status[field].as_u64().is_some_and(|count| count > 0);
+    match kind {
+        "Job" if has_any("failed") && !has_any("succeeded") => parse_time(&status["startTime"]),
+        "CronJob" if items(&status["active"]).next().is_none() => {
+            let scheduled = parse_time(&status["lastScheduleTime"]);
+            if scheduled > parse_time(&status["lastSuccessfulTime"]) { scheduled } else { None }
+        }
+        _ => None,
     }
 }
 

@@ -156,6 +156,18 @@ spec:
                 description: The consumer that represents the binding in Revolve.
                 nullable: true
                 type: string
+              failedValuesDigest:
+                description: Identifies the values with which they have failed.
+                nullable: true
+                type: string
+              failedWorkloads:
+                default: []
+                description: >-
+                  The workloads that have failed with a new value while the old one works, and
+                  have not worked since.
+                items:
+                  type: string
+                type: array
               immutableSecretUid:
                 description: The UID of an immutable Secret of this name that kubelets may have cached.
                 nullable: true

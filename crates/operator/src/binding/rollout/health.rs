@@ -35,7 +35,7 @@ impl SecretRollout {
     }
 
     /// Why a pod is not ready, unless it is only starting.
-    fn failure_of<'a>(&self, pod: &'a PodSummary) -> Option<&'a str> {
+    pub(super) fn failure_of<'a>(&self, pod: &'a PodSummary) -> Option<&'a str> {
         let mut starts = pod.references.iter().filter_map(|reference| reference.started);
         let is_past_start = starts.any(|started| {
             pod.unready_since > Some(started) || self.has_elapsed(started, DEFAULT_PROGRESS_DEADLINE)

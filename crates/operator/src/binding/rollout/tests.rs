@@ -200,6 +200,87 @@ fn after_its_rollout_a_workload_fails_only_if_no_pod_works() {
     }
 }
 
+/// The states after a series of passes, each at the time 100 and with these pods of one Deployment.
+fn states_with(passes: &[&[PodSummary]]) -> Vec<RolloutState> {
+    let (rollout, mut failed) = (rollout(100), BTreeSet::new());
+    let pass = |pods: &&[PodSummary]| {
+        let users = users(WorkloadSummary { replicas: pods.len(), ..rolled() }, pods);
+        rollout.track_failures(&users, &mut failed, rollout.plan(&users).state)
+    };
+    passes.iter().map(pass).collect()
+}
+
+#[test]
+fn a_failure_outlasts_its_pods_until_the_workload_has_worked() {
+    let crashed = || PodSummary { failure: Some("exited".into()), ..unready(90) };
+    for (pods, is_remembered) in [
+        (vec![pod(-9), crashed()], true),
+        (vec![pod(-9), unready(2)], true),
+        (vec![pod(-9), unready(90)], false),
+        (vec![pod(-9), stuck(2)], false),
+        (vec![pod(2), crashed()], false),
+        (vec![PodSummary { terminates_by: Some(at(120)), ..crashed() }], false),
+    ] {
+        let states = states_with(&[&pods, &[], &[pod(99)], &[], &[pod(2)], &[]]);
+        for scaled_to_zero in [&states[1], &states[3]] {
+            let is_halted =
+                format!("{scaled_to_zero:?}").contains("Failed(\"Deployment/app failed with version 2");
+            assert_eq!(is_halted, is_remembered, "{states:?}: {pods:?}");
+        }
+        assert_eq!(states[4..], [RolloutState::Complete, RolloutState::Complete], "{pods:?}");
+    }
+}
+
+#[test]
+fn a_cron_job_whose_last_run_has_failed_keeps_the_old_login_until_a_run_succeeds() {
+    let summary = |kind: &str, owners, status| {
+        let metadata = serde_json::json!({ "name": "app", "ownerReferences": owners });
+        let object = serde_json::json!({ "apiVersion": "batch/v1", "kind": kind, "metadata": metadata, "status": status });
+        summarize(kind, &serde_json::from_value(object).unwrap()).remove(ANY_SECRET).unwrap()
+    };
+    let owner = serde_json::json!({ "apiVersion": "batch/v1", "kind": "CronJob", "name": "app", "uid": "1" });
+    let (rollout, mut failed) = (rollout(100), BTreeSet::new());
+    // When the last run began, when a run last succeeded, and the failures of the active run's pods.
+    for (scheduled, succeeded, active, is_halted) in [
+        (-9, -50, None, false),
+        (10, -50, Some(0), false),
+        (10, -50, Some(1), true),
+        (10, -50, Some(0), true),
+        (20, 25, None, false),
+        (30, 25, None, true),
+        (40, 45, None, false),
+    ] {
+        let status = serde_json::json!({
+            "lastScheduleTime": at(scheduled).to_string(),
+            "lastSuccessfulTime": at(succeeded).to_string(),
+            "active": Vec::from_iter(active.map(|_| "a job")),
+        });
+        let mut users = SecretUsers::default();
+        users.add(summary("CronJob", Vec::new(), status));
+        if let Some(failures) = active {
+            let status = serde_json::json!({ "startTime": at(scheduled).to_string(), "failed": failures });
+            users.add(summary("Job", vec![owner.clone()], status));
+        }
+        let state = rollout.track_failures(&users, &mut failed, RolloutState::Complete);
+        assert_eq!(
+            format!("{state:?}").contains("Failed(\"CronJob/app"),
+            is_halted,
+            "{scheduled}: {state:?}"
+        );
+    }
+}
+
+#[test]
+fn a_job_halts_the_rotation_while_its_container_keeps_crashing() {
+    for has_restarted in [false, true] {
+        let mut exited = PodSummary { is_job: true, failure: Some("exited".into()), ..unready(2) };
+        exited.references[0].has_restarted = has_restarted;
+        let (users, mut failed) = (users(workload("Job"), &[exited]), BTreeSet::new());
+        let state = rollout(100).track_failures(&users, &mut failed, RolloutState::Complete);
+        assert_eq!((state != RolloutState::Complete, failed.len()), (has_restarted, 0));
+    }
+}
+
 #[test]
 fn an_exit_with_the_old_value_does_not_fail_the_rollout() {
     let mut restarted = reader(ReadMode::Variable, -99, Some(20));
