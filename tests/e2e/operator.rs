@@ -29,6 +29,7 @@ async fn the_operator_is_safe_for_existing_applications() {
     );
     tokio::join!(
         Box::pin(overlap::a_failure_after_the_acknowledgement_keeps_the_old_login(&world)),
+        Box::pin(overlap::a_binding_that_is_created_during_the_overlap_keeps_the_old_login(&world)),
         Box::pin(delivery::pods_are_not_trusted_after_an_immutable_secret_is_recreated(&world)),
         Box::pin(other_tools::a_missing_probe_and_the_keys_of_a_deleted_secret_are_named(&world)),
     );

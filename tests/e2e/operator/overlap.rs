@@ -43,6 +43,22 @@ pub async fn a_failure_after_the_acknowledgement_keeps_the_old_login(world: &Wor
     }
 }
 
+pub async fn a_binding_that_is_created_during_the_overlap_keeps_the_old_login(world: &World) {
+    let app = world.app("restored", 2).await;
+    app.create_secret(&json!({}));
+    app.deploy("orders", &json!({})).await;
+    let rotation = app.start_rotation().await;
+    app.wait_for_rotation(&rotation, |it| it.stage == "drain").await;
+    app.bind(&json!({}));
+    app.wait_for_binding("the previous value is still in 1 of 1 pods").await;
+    app.wait_for_rotation(&rotation, |it| !it.waiting_for_jobs.is_empty()).await;
+    world.node.assert_refused("revolve schedule trigger restored", &rotation);
+    assert!(app.has_first_login().await, "the pod still has it");
+
+    app.replace_pod("orders", 1, 2).await;
+    app.wait_for_rotation(&rotation, |it| it.waiting_for_jobs.is_empty()).await;
+}
+
 pub async fn the_old_login_outlasts_an_operator_that_is_killed_after_it_has_acknowledged(world: &mut World) {
     let app = world.app("unwatched", 2).await;
     app.create_secret(&json!({}));

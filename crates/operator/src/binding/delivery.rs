@@ -48,6 +48,9 @@ impl BindingPass<'_> {
         outcome: &Result<RolloutState, ReconcileError>,
     ) -> Result<(), ReconcileError> {
         self.review_acknowledgement(bound, outcome).await?;
+        if let Some(job) = self.job_of_late_binding(bound) {
+            self.set_job(bound, Some(job)).await?;
+        }
         let problem = match outcome {
             Ok(RolloutState::Failed(message)) => Some(message.clone()),
             Ok(RolloutState::Progressing(message))
@@ -85,6 +88,17 @@ impl BindingPass<'_> {
             self.set_job(bound, if has_pods { Some(job) } else { None }).await?;
         }
         Ok(())
+    }
+
+    /// A rotation does not wait for a consumer that was declared during its overlap, because that starts with the new
+    /// version. A binding's pods may still have the old one, as in a restored namespace, so a job keeps that working.
+    pub(super) fn job_of_late_binding(&self, bound: &BoundCredential) -> Option<(&'static str, u32)> {
+        let consumer = &bound.consumer;
+        let has_had_no_event = (consumer.last_answer_ms == 0
+            || consumer.enforced_up_to <= consumer.since_revision)
+            && !self.memory.session.has_pending_events();
+        let needs_old_login = has_had_no_event && bound.may_keep_old_login && !self.has_switched;
+        if needs_old_login { Some(("rollout", bound.previous_version()?)) } else { None }
     }
 
     /// An acknowledgement holds only while each pass would give it again.

@@ -227,7 +227,9 @@ impl<'a> BindingPass<'a> {
             self.status.record_rollout(value.version, revision.updated, digest);
             self.has_switched = true;
         }
-        self.set_job(bound, job).await?;
+        if self.job_of_late_binding(bound).is_none() {
+            self.set_job(bound, job).await?;
+        }
         self.check_next_delivery(bound, secret, &rollout, digest).await?;
         self.check_username_is_read(&bound.credential, value, secret)?;
         Ok(state)

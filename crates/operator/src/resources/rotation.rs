@@ -66,7 +66,18 @@ impl TrackedResource {
     ) -> Result<(), ReconcileError> {
         let filter =
             v1::ListRotationsRequest { credential: self.name.clone(), limit: 1, ..Default::default() };
-        let newest = context.revolve().rotations(filter).await?.rotations.pop().map(|rotation| rotation.id);
+        let newest = context.revolve().rotations(filter).await?.rotations.pop();
+        if let Some(running) = newest.as_ref().filter(|it| self.may_have_requested_before(it)) {
+            let (id, request) =
+                (&running.id, RotationRequest { value, after: None, rotation: Some(running.id.clone()) });
+            self.save_request(context, request).await?;
+            let message = format!(
+                "rotation `{id}` is older than this resource and still running, so no other was started"
+            );
+            context.publish_event(&self.reference(), EventType::Normal, "RotationRunning", &message).await;
+            return Ok(());
+        }
+        let newest = newest.map(|rotation| rotation.id);
         let saved = self.status.rotation_request.clone().filter(|request| request.value == value);
         let request = saved.unwrap_or(RotationRequest { value, after: newest.clone(), rotation: None });
         self.save_request(context, request.clone()).await?;
@@ -83,6 +94,15 @@ impl TrackedResource {
         self.save_request(context, RotationRequest { rotation: Some(rotation), ..request }).await?;
         context.publish_event(&self.reference(), EventType::Normal, "RotationStarted", &message).await;
         Ok(())
+    }
+
+    /// A resource that is restored from a backup has its annotation, but has lost the status with the request. Another
+    /// rotation would end the old login of the running one, which the restored pods still use.
+    fn may_have_requested_before(&self, rotation: &v1::Rotation) -> bool {
+        let created = self.object.creation_timestamp().map(|time| time.0.as_millisecond().unsigned_abs());
+        self.status.rotation_request.is_none()
+            && rotation.ended_ms == 0
+            && Some(rotation.started_ms) < created
     }
 
     async fn save_request(
