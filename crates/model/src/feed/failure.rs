@@ -93,6 +93,19 @@ impl State {
         Some((self.credentials().get(credential)?, *version))
     }
 
+    /// The credential of an event. From feature level 6 on, it is also known for an event that was pruned, or dropped by a
+    /// restore, while a rotation waits for it.
+    fn credential_in_event(&self, revision: u64) -> Option<&Credential> {
+        if self.events().contains(&revision) || !self.has_restart_budget() {
+            return self.version_in_event(revision).map(|(credential, _)| credential);
+        }
+        let mut rotations = self.announced.iter().filter_map(|id| self.rotations().get(id));
+        let rotation = rotations.find(|it| {
+            it.published_revision == Some(revision) || self.verifier_revisions(it).contains(&revision)
+        })?;
+        self.credentials().get(&rotation.credential)
+    }
+
     /// The failure of an instance on the credential that event `revision` is about.
     pub(super) fn failure_of<'a>(
         &self,
@@ -153,13 +166,13 @@ impl State {
     }
 
     fn are_about_different_credentials(&self, one: u64, other: u64) -> bool {
-        let credential = |revision| Some(&self.version_in_event(revision)?.0.name);
+        let credential = |revision| Some(&self.credential_in_event(revision)?.name);
         credential(one).zip(credential(other)).is_some_and(|(one, other)| one != other)
     }
 
     /// Whether an event is known to be about a credential that the consumer does not follow.
     pub(super) fn is_about_unsubscribed_credential(&self, consumer: &Consumer, revision: u64) -> bool {
-        self.version_in_event(revision).is_some_and(|(credential, _)| {
+        self.credential_in_event(revision).is_some_and(|credential| {
             !consumer.subscription.covers_credential(&credential.name, &credential.target)
         })
     }

@@ -61,6 +61,7 @@ mod permissions;
 mod places;
 mod policy;
 mod properties;
+mod pruned_events;
 mod reach;
 mod receipts;
 mod refused_version;
