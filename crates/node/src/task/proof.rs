@@ -88,7 +88,7 @@ fn earlier_values(state: &State, rotation: &Rotation) -> Vec<EarlierValue> {
 
 fn survivor_doubt(state: &State, credential: &Credential, rotation: &Rotation) -> Option<SurvivorDoubt> {
     let number = credential.current?;
-    if !state.must_confirm_survivor(rotation) {
+    if !state.must_test_survivor(rotation) {
         return None;
     }
     if state.refused_logins().any(|check| check.credential == credential.name && check.version == number) {

@@ -246,6 +246,7 @@ fn an_abort_keeps_a_published_version_while_an_undeclared_application_uses_it() 
             watch_for(&mut machine, id, Span::minutes(10), &idle());
             assert_eq!(machine.stage(id) == RotationStage::Retire, is_required == Some(true));
             watch_for(&mut machine, id, OVERLAP, &idle());
+            assert!(machine.state.must_test_survivor(&machine.rotation(id)));
             assert_eq!(machine.run(id), [Step::Retire, Step::Sever, Step::ProveRefused]);
             assert_eq!((machine.stage(id), machine.credential().current), (RotationStage::Aborted, Some(1)));
         }

@@ -129,12 +129,18 @@ impl State {
         !rotation.used_by.is_empty() && self.must_confirm_idle(rotation)
     }
 
-    /// Whether the step has to confirm that the target accepts the current version before the old one may end.
+    /// Whether the step has to confirm that the current version can do what the old one does, before that may end. An abort
+    /// needs only [`Self::must_test_survivor`], because other rights may be the very reason for it.
     #[must_use]
     pub fn must_confirm_survivor(&self, rotation: &Rotation) -> bool {
+        rotation.reverting.is_none() && self.must_test_survivor(rotation)
+    }
+
+    /// Whether the step has to confirm that the target accepts the current version before the other one may end.
+    #[must_use]
+    pub fn must_test_survivor(&self, rotation: &Rotation) -> bool {
         let Some(credential) = self.credentials().get(&rotation.credential) else { return false };
         matches!(rotation.stage, RotationStage::Drain | RotationStage::Retire)
-            && rotation.reverting.is_none()
             && rotation.ring.is_none()
             && credential.strategy.has_overlap()
             && self.targets().get(&credential.target).is_some_and(|target| !target.is_manual())
