@@ -177,18 +177,21 @@ impl State {
     /// know so even after a rotation has ended it again.
     fn report_overwritten_password(&mut self, credential: &Credential) {
         let Credential { name, target, identity, .. } = credential;
-        let Some(current) = credential.current.and_then(|it| self.versions().get(&(name.clone(), it))) else {
-            return;
-        };
+        if let Some(version) = self.revoked_password_before(credential) {
+            let text = note!(RevokedPasswordMayWork, target, name, version.number, version.principal);
+            let object = revoked_password_object(name);
+            self.record_finding_at(target, Some(identity), Kind::EndOutstanding, &object, text);
+        }
+    }
+
+    /// The value that the current version's user had before, if that was revoked or exposed.
+    pub(crate) fn revoked_password_before(&self, credential: &Credential) -> Option<&Version> {
+        let current = self.versions().get(&(credential.name.clone(), credential.current?))?;
         let is_overwritten = |it: &&Version| {
             it.number < current.number && it.principal == current.principal && it.is_ended_and_erased()
         };
-        let overwritten = self.versions_of(name).rev().find(is_overwritten);
-        if let Some(version) = overwritten.filter(|it| self.was_revoked_or_exposed(it)) {
-            let text = note!(RevokedPasswordMayWork, target, name, version.number, version.principal);
-            let object = format!("credential/{name}/revoked-password");
-            self.record_finding_at(target, Some(identity), Kind::EndOutstanding, &object, text);
-        }
+        let overwritten = self.versions_of(&credential.name).rev().find(is_overwritten);
+        overwritten.filter(|it| self.was_revoked_or_exposed(it))
     }
 
     fn was_revoked_or_exposed(&self, version: &Version) -> bool {
@@ -201,7 +204,12 @@ impl State {
 
     /// The open finding of [`Self::report_unwatched_values`].
     pub(crate) fn unwatched_values_finding(&self, name: &CredentialName) -> Option<&RecordedFinding> {
-        self.recorded_finding(Kind::EndOutstanding, &former_values_object(name))
+        let former_values = self.recorded_finding(Kind::EndOutstanding, &former_values_object(name));
+        if former_values.is_some() || self.open_rotation_of(name).is_none() {
+            return former_values;
+        }
+        // A user's only password may be back until the rotation has overwritten it, or has disabled that user.
+        self.recorded_finding(Kind::EndOutstanding, &revoked_password_object(name))
     }
 
     /// Whether the finding that the version's login was enabled again is still open.
@@ -311,6 +319,10 @@ fn may_explain_refusal(rotation: &Rotation) -> bool {
     rotation.order != RotationOrder::OverlapFirst
         || !rotation.completed_stages.contains(RotationStage::Publish)
         || rotation.completed_stages.contains(RotationStage::Rollback)
+}
+
+fn revoked_password_object(name: &CredentialName) -> String {
+    format!("credential/{name}/revoked-password")
 }
 
 fn former_values_object(name: &CredentialName) -> String {

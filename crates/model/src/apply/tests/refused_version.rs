@@ -85,6 +85,18 @@ fn a_rotation_with_stores_rolls_back_after_two_refusals_in_a_row() {
 }
 
 #[test]
+fn a_refusal_that_may_have_revived_a_revoked_password_is_left_to_a_person() {
+    let (mut machine, id) = rotation_before(Step::Watch, true);
+    machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::KeyCompromise));
+    machine.run(id);
+    let id = machine.trigger();
+    machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
+    let refused = kept(KeepReason::NewValueRefused);
+    attempt_all(&mut machine, id, Step::Watch, &[&refused, &refused]);
+    assert_eq!(machine.stage(id), RotationStage::Drain);
+}
+
+#[test]
 fn a_refusal_does_not_bring_back_a_version_that_may_be_ended_or_is_on_hold() {
     let refused = kept(KeepReason::NewValueRefused);
     let (mut machine, id) = rotation_before(Step::Retire, true);

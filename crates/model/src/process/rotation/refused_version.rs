@@ -4,6 +4,8 @@
 //!
 //! - It takes two refusals in a row, because a server can refuse a valid login for a moment.
 //! - Where an abort is not possible, or has failed before, the rotation only keeps the old version.
+//! - It does the same if a restore of the target may have brought a revoked password of the new version's user back. An
+//!   abort would leave that user enabled for another overlap, so a person has to revoke the new version instead.
 
 use super::{Rotation, RotationEvent, RotationStage, transition};
 use crate::{
@@ -40,7 +42,9 @@ impl State {
     }
 
     fn can_return_stores_to_old_version(&self, rotation: &Rotation) -> bool {
-        self.can_watch(rotation)
+        let credential = self.credentials().get(&rotation.credential);
+        credential.is_some_and(|it| self.revoked_password_before(it).is_none())
+            && self.can_watch(rotation)
             && self.must_confirm_stores(rotation)
             && self.must_confirm_survivor(rotation)
             && (rotation.stage == RotationStage::Drain || self.has_kept_old_version(rotation))
