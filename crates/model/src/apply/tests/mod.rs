@@ -23,6 +23,7 @@ mod ending;
 mod envelope;
 mod evidence;
 mod expiry;
+mod exposed_readers;
 mod feed;
 mod findings;
 mod fingerprint;

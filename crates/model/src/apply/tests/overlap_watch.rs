@@ -33,7 +33,7 @@ fn in_overlap(level: Level, action: OverlapEndAction, has_consumer: bool) -> (Ma
     in_overlap_of(OVERLAP, level, action, has_consumer)
 }
 
-fn in_overlap_of(
+pub(super) fn in_overlap_of(
     overlap: Span,
     level: Level,
     action: OverlapEndAction,
@@ -48,7 +48,12 @@ fn in_overlap_of(
     (machine, id)
 }
 
-fn with_store(overlap: Span, overlap_min: Span, level: Level, action: OverlapEndAction) -> Machine {
+pub(super) fn with_store(
+    overlap: Span,
+    overlap_min: Span,
+    level: Level,
+    action: OverlapEndAction,
+) -> Machine {
     let mut machine = Machine::alternating();
     machine.ok(RaiseLevel { to: level });
     machine.ok(PutStore { name: name("kv"), kind: "vault".into(), params: [].into(), access: None });
@@ -61,11 +66,11 @@ fn with_store(overlap: Span, overlap_min: Span, level: Level, action: OverlapEnd
     machine
 }
 
-fn in_use() -> StepOutcome {
+pub(super) fn in_use() -> StepOutcome {
     StepOutcome::InUse { by: "shop-web".into(), retry_after: caps::WATCH_INTERVAL, new_use: None }
 }
 
-fn idle() -> StepOutcome {
+pub(super) fn idle() -> StepOutcome {
     StepOutcome::Done { note: String::new() }
 }
 
@@ -74,7 +79,7 @@ fn repaired() -> StepOutcome {
 }
 
 /// Gives every check the same outcome, until the time has passed or the overlap has ended. Returns the number of checks.
-fn watch_for(machine: &mut Machine, id: RotationId, span: Span, outcome: &StepOutcome) -> usize {
+pub(super) fn watch_for(machine: &mut Machine, id: RotationId, span: Span, outcome: &StepOutcome) -> usize {
     let (end, mut count) = (machine.now.plus(span), 0);
     while machine.now < end && machine.stage(id) == RotationStage::Drain {
         let next = machine.rotation(id).progress.retry.not_before;
@@ -94,7 +99,7 @@ fn findings(machine: &Machine, kind: Kind) -> String {
     found.into_iter().map(|finding| finding.text).collect()
 }
 
-fn acknowledge(machine: &mut Machine, id: RotationId) {
+pub(super) fn acknowledge(machine: &mut Machine, id: RotationId) {
     machine.deliver("edge");
     machine.enforce("edge", machine.rotation(id).published_revision.unwrap());
 }

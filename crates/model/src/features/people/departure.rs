@@ -222,10 +222,10 @@ impl State {
             self.credentials().values().filter(|credential| self.exposing_departure(credential).is_some());
         // Leave a rotation for an earlier departure alone, so that it keeps its overlap.
         let needs_rotation = |credential: &&Credential| {
-            credential
-                .rotation
-                .and_then(|id| self.rotations().get(&id))
-                .is_none_or(|rotation| rotation.cause != RotationCause::Departure)
+            self.open_rotation_of(&credential.name).is_none_or(|rotation| {
+                let is_shortened = rotation.readers.is_waived && !rotation.is_reverted();
+                rotation.cause != RotationCause::Departure && !is_shortened
+            })
         };
         for name in
             exposed.filter(needs_rotation).map(|credential| credential.name.clone()).collect::<Vec<_>>()
@@ -429,7 +429,9 @@ impl State {
             }
             None if is_blocked => {}
             None => {
-                self.start_next_rotation(name, RotationCause::Departure, self.rotation_policy_of(name));
+                if !self.shorten_overlap_for_caches(name) {
+                    self.start_next_rotation(name, RotationCause::Departure, self.rotation_policy_of(name));
+                }
             }
         }
     }

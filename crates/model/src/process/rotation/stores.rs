@@ -88,6 +88,26 @@ impl State {
             && credential.current.is_some_and(|it| !self.is_held(&credential.name, it))
     }
 
+    /// Whether a version is in an overlap whose end also depends on the readers of a store, who acknowledge nothing.
+    pub(crate) fn is_kept_for_store_readers(&self, credential: &Credential, number: u32) -> bool {
+        let is_in_overlap = |it: &Rotation| it.stage == RotationStage::Drain && it.retiring.contains(&number);
+        !credential.stores.is_empty()
+            && self
+                .open_rotation_of(&credential.name)
+                .is_some_and(|it| is_in_overlap(it) && self.can_watch(it))
+    }
+
+    /// Ends the overlap once the readers of a store have refreshed their caches, if they may not have yet. That makes way for
+    /// the replacement of an exposed value, which starts when this rotation settles. Returns whether it does so.
+    pub(crate) fn shorten_overlap_for_caches(&mut self, credential: &CredentialName) -> bool {
+        let needed = self.overlap_needed_for_caches(credential).filter(|(it, _)| !it.is_reverted());
+        let Some((rotation, until)) = needed else { return false };
+        let id = rotation.id;
+        self.write_rotation(Rotation { drain_until: Some(until), ..rotation.clone() });
+        self.waive_reader_guard(id);
+        true
+    }
+
     /// A time after which Revolve has not written the credential's stores. This does not hold for a key ring.
     #[must_use]
     pub fn last_store_write(&self, rotation: &Rotation) -> Time {

@@ -87,7 +87,9 @@ impl State {
                 && leak.replacement.is_some()
                 && self.consumers_awaited_by(leak).next().is_none());
         let is_unused = version.state == VersionState::Prepared
-            || (has_switched && self.jobs_of(&credential.name).all(|job| job.version != version.number));
+            || (has_switched
+                && self.jobs_of(&credential.name).all(|job| job.version != version.number)
+                && !self.is_kept_for_store_readers(credential, version.number));
         !self.would_lock_out(leak)
             && !self.protects_data(version)
             && (leak.action == LeakAction::Revoke || leak.is_past_deadline || is_unused)

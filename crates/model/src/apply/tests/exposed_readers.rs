@@ -1,0 +1,59 @@
+//! The replacement of an exposed value gives the readers of a store a short, bounded time to switch.
+
+use super::{
+    incident::report,
+    machine::{consumer, name},
+    overlap_watch::{acknowledge, idle, in_overlap_of, in_use, watch_for, with_store},
+};
+use crate::{
+    command::{RecordDeparture, RecordSecretRead},
+    features::leaks::fingerprint::LeakSubject,
+    level::Level,
+    process::{
+        attempt::Step,
+        rotation::{RotationCause, RotationStage},
+    },
+    resource::{credential::LeakAction, schedule::OverlapEndAction},
+    time::Span,
+};
+
+#[test]
+fn a_leaked_version_is_kept_for_store_readers_until_its_deadline_at_most() {
+    // The deadline is five minutes after the report.
+    for (level, overlap_min, outcome, minutes) in [
+        (Level::FIFTH, Span::minutes(2), in_use(), 0),
+        (Level::SIXTH, Span(0), idle(), 0),
+        (Level::SIXTH, Span::minutes(2), idle(), 2),
+        (Level::SIXTH, Span::minutes(30), idle(), 5),
+        (Level::SIXTH, Span(0), in_use(), 5),
+    ] {
+        let mut machine = with_store(Span::hours(1), overlap_min, level, OverlapEndAction::Hold);
+        machine.ok(consumer("edge", true));
+        machine.ok(report(LeakSubject::Version(name("orders-db"), 1), Some(LeakAction::ReplaceFirst)));
+        let (id, start) = (machine.credential().rotation.unwrap(), machine.now);
+        machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
+        acknowledge(&mut machine, id);
+        watch_for(&mut machine, id, Span::hours(1), &outcome);
+        let case = format!("{level:?}, {overlap_min}, {outcome:?}");
+        assert!(!machine.version_state(1).is_live(), "{case}");
+        assert_eq!(machine.now.since(start).0 / Span::minutes(1).0, minutes, "{case}");
+    }
+}
+
+#[test]
+fn a_departure_lets_a_running_overlap_cover_the_caches_of_store_readers() {
+    for version in [1, 2] {
+        let (mut machine, id) = in_overlap_of(Span::hours(9), Level::NEWEST, OverlapEndAction::Hold, false);
+        for person in ["ada", "bo"] {
+            let (credential, address) = (name("orders-db"), String::new());
+            machine.ok_by(person, RecordSecretRead { credential, version, reader: None, address });
+            machine.ok(RecordDeparture { owner: person.into(), has_left: true, reason: "left".into() });
+        }
+        watch_for(&mut machine, id, Span::minutes(59), &in_use());
+        assert_eq!(machine.stage(id), RotationStage::Drain);
+        watch_for(&mut machine, id, Span::minutes(2), &in_use());
+        assert_eq!(machine.run(id), [Step::Retire, Step::Sever, Step::ProveRefused]);
+        let next = machine.credential().rotation.map(|next| machine.rotation(next).cause);
+        assert_eq!(next, (version == 2).then_some(RotationCause::Departure));
+    }
+}
