@@ -373,7 +373,7 @@ note_codes! {
     ReplicasUnnamed "it is unknown whether all replicas of {consumers} have switched, because not all send an instance name: give each replica a name",
     AcknowledgedWithoutName "an acknowledgement without an instance name was taken for all replicas of {consumers}",
 
-    RefusedVersionRolledBack "The target refused the new version of `{name}` while its stores handed it out, so Revolve \
-        rolled the rotation back. Restart the applications that have read the refused version, and find out what changed \
-        it at the target.",
+    RefusedVersionRolledBack "The target refused the new version of `{name}` while a store or a Kubernetes Secret \
+        handed it out, so Revolve rolled the rotation back. Restart the applications that have read the refused version, \
+        and find out what changed it at the target.",
 }

@@ -259,9 +259,10 @@ impl State {
         }
         if let Some(rotation) = credential.rotation.and_then(|id| self.rotations().get(&id)) {
             // An overlap can last for days, and a refusal that has been put right must not be reported until its end.
+            let is_time = |last: Time| last.plus(caps::REFUSED_LOGIN_CHECK_INTERVAL) <= now;
             return rotation.stage == RotationStage::Drain
-                && self.is_current_refused(credential)
-                && last_check.is_some_and(|it| it.at.plus(caps::REFUSED_LOGIN_CHECK_INTERVAL) <= now);
+                && last_check.map(|it| it.at).max(version.verified).is_some_and(is_time)
+                && (self.is_current_refused(credential) || self.must_retest_during_overlap(rotation));
         }
         let last_tested = last_check.map(|it| it.at).max(version.verified);
         // An urgent rotation did not wait for the stores, so they may still hand out the old value.

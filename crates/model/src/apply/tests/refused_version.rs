@@ -1,8 +1,8 @@
 //! A store must not keep handing out a version that the target refuses while the previous one works.
 
-use super::machine::{Machine, alternating, credential, failed, name, revoke, schedule};
+use super::machine::{Machine, alternating, consumer, credential, failed, name, revoke, schedule};
 use crate::{
-    command::{PutCredential, PutStore, RaiseLevel},
+    command::{PutCredential, PutStore, RaiseLevel, ReportDelivery},
     feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
     level::Level,
@@ -81,6 +81,30 @@ fn a_rotation_with_stores_rolls_back_after_two_refusals_in_a_row() {
                 assert!(finding.unwrap().text.describe().contains("rolled the rotation back"));
             }
         }
+    }
+}
+
+#[test]
+fn the_new_version_of_a_store_or_a_binding_is_tested_during_the_overlap() {
+    for (has_store, has_binding) in [(false, false), (true, false), (false, true)] {
+        let (mut machine, id) = rotation_before(Step::Watch, has_store);
+        machine.ok(consumer("edge", true));
+        machine.ok(ReportDelivery {
+            consumer: name("edge"),
+            instance: String::new(),
+            credential: name("orders-db"),
+            problem: String::new(),
+            is_locked_out: false,
+            confirms_overlap: has_binding,
+        });
+        let due = [9, 10].map(|minutes| {
+            let at = machine.now.plus(Span::minutes(minutes));
+            machine.state.versions_due_for_login_check(None, at).any(|version| version.number == 2)
+        });
+        assert_eq!(due, [false, has_store || has_binding]);
+        let refused = kept(KeepReason::NewValueRefused);
+        attempt_all(&mut machine, id, Step::Watch, &[&refused, &refused]);
+        assert_eq!(machine.stage(id) == RotationStage::Rollback, has_store || has_binding);
     }
 }
 

@@ -82,7 +82,7 @@ impl State {
     }
 
     /// No turn is preceded by a test during a search, which could mistake the test login for an application.
-    fn has_running_search(&self, rotation: &Rotation) -> bool {
+    pub(super) fn has_running_search(&self, rotation: &Rotation) -> bool {
         rotation.watch.replica_search.is_running() || self.is_searching(rotation)
     }
 
