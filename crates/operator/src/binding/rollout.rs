@@ -148,6 +148,11 @@ impl SecretRollout {
         if reloading().next().is_some() && !self.has_elapsed(self.secret.updated, self.reload_grace) {
             return RolloutState::Progressing(format!("{id} is given time to reload the mounted Secret"));
         }
+        if reloading().any(|pod| pod.unready_since > Some(self.secret.updated)) {
+            return RolloutState::Failed(format!(
+                "{id} has not been ready since its Secret got version {version}"
+            ));
+        }
         if old_pods > 0 {
             let count = self.describe_old_pods(workload);
             let needs_restart = workload.pods_to_restart().next().is_some();

@@ -320,7 +320,9 @@ fn only_a_ready_pod_with_a_mounted_secret_counts_as_reloaded() {
     assert_plan(&rollout(179), &reloading(mounted(ReadMode::UpdatedFile)), "time to reload", false);
     assert_plan(&rollout(180), &reloading(mounted(ReadMode::UpdatedFile)), "Complete", false);
     let unready = PodSummary { ready_since: None, ..mounted(ReadMode::UpdatedFile) };
-    assert_plan(&rollout(180), &reloading(unready), "Progressing", false);
+    assert_plan(&rollout(180), &reloading(unready.clone()), "Progressing", false);
+    let broken = PodSummary { unready_since: Some(at(60)), ..unready };
+    assert_plan(&rollout(180), &reloading(broken), "Failed(\"Deployment/app has not been ready since", false);
     for mode in [ReadMode::Variable, ReadMode::FixedFile, ReadMode::Driver] {
         assert_plan(&rollout(180), &reloading(mounted(mode)), "cannot reload", false);
         assert_eq!(obstacles(&reloading(mounted(mode))).len(), 1);
