@@ -133,7 +133,7 @@ pub const RSYSLOG: Tools = &[
 ];
 /// The OTLP receiver of the OpenTelemetry Collector, as a library.
 pub const OTLP_RECEIVER: Tools = &[GO, Tool::Go("REVOLVE_TEST_OTLP_MODULES", go_modules!("otlp"))];
-/// A certified OpenID provider. Its version 9 needs Node.js 22.
+/// A certified OpenID provider.
 pub const OPENID_PROVIDER: Tools = &[Tool::Npm("REVOLVE_TEST_OPENID_MODULES", npm!("openid"))];
 /// A Kubernetes cluster with running pods, and the contents of its images.
 pub const KUBERNETES: Tools = &[
