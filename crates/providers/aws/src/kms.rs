@@ -56,8 +56,10 @@ struct DecryptResponse {
 struct ErrorResponse {
     #[serde(rename = "__type")]
     code: Option<String>,
-    #[serde(alias = "Message")]
     message: Option<String>,
+    /// A response may have either spelling, or both.
+    #[serde(rename = "Message")]
+    capitalized_message: Option<String>,
 }
 
 #[async_trait]
@@ -96,7 +98,8 @@ async fn call(request: WrapRequest<'_>, operation: &str, mut body: Value) -> Res
     if response.status.is_success() {
         return Ok(response);
     }
-    let ErrorResponse { code, message } = response.json().unwrap_or_default();
+    let ErrorResponse { code, message, capitalized_message } = response.json().unwrap_or_default();
+    let message = message.or(capitalized_message);
     let Some(code) = code else { return Err(response.to_fault("the response names no error")) };
     // The error type may start with a namespace, as in `namespace#Code`.
     let (code, message) = (code.rsplit('#').next(), message.as_deref().map(one_line_excerpt));
