@@ -17,7 +17,7 @@ use model::{
     name::NodeId,
     time::{Span, Time},
 };
-use rcgen::{CertificateParams, KeyPair};
+use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256};
 use revolve_client::{
     Client,
     v1::{
@@ -229,7 +229,7 @@ pub(super) async fn request_certificate(
     ttl: Span,
 ) -> Result<(IssueCertificateResponse, Zeroizing<String>), CommandError> {
     let generate = || {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let request = CertificateParams::default().serialize_request(&key)?.pem()?;
         Ok::<_, rcgen::Error>((request, Zeroizing::new(key.serialize_pem())))
     };

@@ -15,7 +15,7 @@ use model::{
     level::Level,
     time::Time,
 };
-use rcgen::{CertificateParams, KeyPair};
+use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256};
 use revolve_client::Client;
 use secrecy::ExposeSecret as _;
 use serde::{Deserialize, Serialize};
@@ -168,7 +168,7 @@ pub(super) fn to_secret_json(value: &impl Serialize) -> anyhow::Result<Zeroizing
 
 /// A certificate signing request and its key.
 pub(super) fn generate_key_and_csr() -> anyhow::Result<(String, Zeroizing<String>)> {
-    let key = KeyPair::generate().context("failed to generate a key")?;
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).context("failed to generate a key")?;
     let request = CertificateParams::default().serialize_request(&key)?.pem()?;
     Ok((request, Zeroizing::new(key.serialize_pem())))
 }

@@ -16,7 +16,7 @@ use provider_vault::{
     VaultClient,
     settings::{ACCESS, AUTH_MOUNT, NAMESPACE, VaultSettings},
 };
-use rcgen::{CertificateParams, DnType, KeyPair};
+use rcgen::{CertificateParams, DnType, KeyPair, PKCS_ECDSA_P256_SHA256};
 use secrecy::{ExposeSecret as _, SecretString};
 use serde_json::{Value, json};
 use types::{
@@ -75,7 +75,7 @@ static DESCRIPTION: KindDescription = KindDescription {
 static PLACEHOLDER: LazyLock<Result<String, rcgen::Error>> = LazyLock::new(|| {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, "Revolve: no CA is trusted");
-    Ok(params.self_signed(&KeyPair::generate()?)?.pem())
+    Ok(params.self_signed(&KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?)?.pem())
 });
 
 pub struct TrustBundle;

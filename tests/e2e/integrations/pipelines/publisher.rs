@@ -12,8 +12,8 @@ use base64::{
 };
 use jsonwebtoken::{Algorithm, EncodingKey, Header, encode, get_current_timestamp};
 use rcgen::{
-    BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair, PKCS_RSA_SHA256,
-    SanType, SigningKey as _,
+    BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair, PKCS_ECDSA_P256_SHA256,
+    PKCS_RSA_SHA256, SanType, SigningKey as _,
 };
 use rustls::{ServerConfig, crypto::aws_lc_rs::default_provider, pki_types::PrivateKeyDer};
 use serde_json::{Value, json};
@@ -31,7 +31,7 @@ pub struct Authority {
 
 impl Authority {
     pub fn new(name: &str) -> Self {
-        let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::default());
+        let (key, mut params) = (p256_key(), CertificateParams::default());
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, name);
         Self { root: params.self_signed(&key).unwrap(), issuer: Issuer::new(params, key) }
@@ -39,7 +39,7 @@ impl Authority {
 
     /// Issues a certificate for an IP address or a SPIFFE ID.
     pub fn issue(&self, name: &str) -> (Certificate, KeyPair) {
-        let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::default());
+        let (key, mut params) = (p256_key(), CertificateParams::default());
         let uri = |_| SanType::URI(name.try_into().unwrap());
         params.subject_alt_names = vec![name.parse().map_or_else(uri, SanType::IpAddress)];
         (params.signed_by(&key, &self.issuer).unwrap(), key)
@@ -67,7 +67,7 @@ impl Signer {
 
     /// Creates an ES256 signer, the algorithm that SPIRE uses.
     pub fn ec(name: &'static str) -> Self {
-        Self { name, key: KeyPair::generate().unwrap() }
+        Self { name, key: p256_key() }
     }
 
     pub fn jwk(&self, usage: &str) -> Value {
@@ -221,4 +221,8 @@ async fn serve(stream: TcpStream, site: Arc<Mutex<Site>>) -> Option<()> {
     );
     stream.write_all(response.as_bytes()).await.ok()?;
     stream.shutdown().await.ok()
+}
+
+fn p256_key() -> KeyPair {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap()
 }
