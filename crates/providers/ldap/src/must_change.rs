@@ -1,7 +1,7 @@
 //! Handles the mark with which a directory demands a password change after an administrator has set one. A marked entry
 //! can bind, but can do nothing except change its password.
 
-use std::collections::HashSet;
+use std::{collections::HashSet, time::Duration};
 
 use ldap3::{LdapResult, Mod};
 use provider_sdk::Fault;
@@ -12,6 +12,8 @@ use crate::session::LdapSession;
 use crate::settings::DirectoryKind;
 
 const PWD_RESET: &[u8] = b"pwdReset";
+/// 389 Directory Server responds to a password change before it marks the entry, and nothing shows when it has finished.
+const LATE_MARK_DELAY: Duration = Duration::from_millis(250);
 
 /// How one kind of directory marks an entry.
 struct MustChangeMark {
@@ -53,8 +55,21 @@ pub async fn marking_attribute(
     Ok(find_mark(session, directory, dn).await?.map(|mark| mark.attribute))
 }
 
-/// Clears the mark if the entry has it.
+/// Clears the mark after a change of the password, if the entry has it.
 pub async fn clear_mark(session: &mut LdapSession, directory: DirectoryKind, dn: &str) -> Result<(), Fault> {
+    clear_present_mark(session, directory, dn).await?;
+    if matches!(directory, DirectoryKind::OpenLdap) && session.is_389().await? {
+        tokio::time::sleep(LATE_MARK_DELAY).await;
+        clear_present_mark(session, directory, dn).await?;
+    }
+    Ok(())
+}
+
+async fn clear_present_mark(
+    session: &mut LdapSession,
+    directory: DirectoryKind,
+    dn: &str,
+) -> Result<(), Fault> {
     let Some(MustChangeMark { attribute, cleared, .. }) = find_mark(session, directory, dn).await? else {
         return Ok(());
     };
