@@ -18,7 +18,8 @@ add_files() {
 add_with_libraries() {
     local libraries
     mapfile -t libraries < <(ldd "$@" | grep -oP '/\S+(?= \(0x)' | sort -u)
-    add_files "$@" "${libraries[@]}"
+    # The cache lets the loader find the libraries that are outside its default directories.
+    add_files "$@" "${libraries[@]}" /etc/ld.so.cache
 }
 
 # Each fill_* function fills $root, and sets $settings to its fields of the image configuration.
