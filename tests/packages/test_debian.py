@@ -11,7 +11,7 @@ from surroundings import blocks, eventually, packed
 
 NODES = ["node-1", "node-2", "node-3"]
 INSTALL, FORM = blocks("first-cluster", "sh")
-BACKUP, LEDGER = blocks("deploy", "sh")
+BACKUP, LEDGER = (block for block in blocks("deploy", "sh") if block.startswith("revolve certificate issue"))
 COMMANDS = [line for line in (INSTALL + FORM).replace("\\\n", "").splitlines() if line]
 [ACCESS] = [command for command in COMMANDS if command.startswith("export ")]
 
