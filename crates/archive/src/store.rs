@@ -125,22 +125,16 @@ impl Archive {
         write_in(root, state, (dir, name), lock).await.map_err(|error| self.storage_error(&error))
     }
 
-    /// Whether the storage shows that a process holds a lock on the file.
+    /// Whether a process holds a lock on the file. It is an error if the storage has locks but does not show this one.
     pub(crate) async fn is_locked(&self, name: &str) -> Result<bool, HistoryError> {
         let Storage::Directory(root) = &self.storage else { return Ok(false) };
         let path = root.join(name);
-        // NFS grants an exclusive lock only on a file that is open for writing.
-        let is_locked = run_blocking(move || match File::options().append(true).open(path) {
-            Ok(file) => Ok(matches!(file.try_lock(), Err(TryLockError::WouldBlock))),
-            // A writer that runs as another user owns its file.
-            Err(error)
-                if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied) =>
-            {
-                Ok(false)
-            }
-            Err(error) => Err(error),
-        });
-        is_locked.await.map_err(|error| self.storage_error(&error))
+        run_blocking(move || is_locked(&path)).await.map_err(|error| {
+            self.storage_error(&io::Error::other(format!(
+                "cannot tell whether the original cluster holds its lock on `{name}` ({error}): delete that file if all \
+                 of its nodes have stopped"
+            )))
+        })
     }
 
     /// Fails if the archive is a directory that has lost the cluster's files.
@@ -314,6 +308,21 @@ fn has_used_archive(state: &State) -> bool {
         || state.backup_progress().is_some_and(|progress| progress.archived.index > 0)
 }
 
+fn is_locked(path: &Path) -> io::Result<bool> {
+    // NFS grants an exclusive lock only on a file that is open for writing. Elsewhere, reading is enough for the file of a
+    // writer that runs as another user.
+    let file = match File::options().append(true).open(path).or_else(|_| File::open(path)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        file => file?,
+    };
+    match file.try_lock() {
+        Ok(()) => Ok(false),
+        Err(TryLockError::WouldBlock) => Ok(true),
+        Err(TryLockError::Error(error)) if error.kind() == io::ErrorKind::Unsupported => Ok(false),
+        Err(TryLockError::Error(error)) => Err(error),
+    }
+}
+
 /// Detects a missing mount: `root` must exist, and must contain the cluster's directory once the archive has been used.
 /// For that reason, Revolve never creates `root` itself.
 fn check_mounted(root: &Path, cluster: &str, was_used: bool) -> io::Result<()> {
@@ -324,4 +333,24 @@ fn check_mounted(root: &Path, cluster: &str, was_used: bool) -> io::Result<()> {
         )));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{File, is_locked};
+
+    #[test]
+    fn a_lock_that_cannot_be_inspected_does_not_count_as_released() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("lock");
+        assert!(!is_locked(&path).unwrap());
+        let writer = File::create(&path).unwrap();
+        assert!(!is_locked(&path).unwrap());
+        writer.lock_shared().unwrap();
+        assert!(is_locked(&path).unwrap());
+
+        let unreadable = dir.path().join("loop");
+        std::os::unix::fs::symlink(&unreadable, &unreadable).unwrap();
+        assert!(is_locked(&unreadable).is_err());
+    }
 }
