@@ -319,6 +319,11 @@ pub(crate) fn is_exposed(state: &State, credential: &Credential) -> bool {
     state.exposing_departure(credential).is_some()
 }
 
+/// Whether a version has an open incident, whatever the response to it is.
+pub(crate) fn is_leaked(state: &State, credential: &CredentialName, version: u32) -> bool {
+    state.has_open_leak(credential, version)
+}
+
 /// What remains to be reported if the resource `kind/name` is removed now.
 pub(crate) fn find_exposure(state: &State, resource: &str) -> Option<ExposedSecretFinding> {
     state.exposure_after_removal(resource)

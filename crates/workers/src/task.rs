@@ -152,8 +152,8 @@ pub struct ProofContext {
     pub stores_written_ago: Span,
     /// The overlap was cut short, so the old value may end only if it is not in use.
     pub must_confirm_idle: bool,
-    /// The old value may be kept while the one that stays in use is refused.
-    pub must_confirm_survivor: bool,
+    /// The old value may be kept unless the one that stays in use works wherever it does, and has the same rights.
+    pub must_match_old_version: bool,
     /// See [`model::State::fallback_user_of`].
     pub fallback_user: Option<String>,
     /// Whether an old certificate may stay while clients would refuse the new one.

@@ -31,10 +31,13 @@ pub async fn a_failure_after_the_acknowledgement_keeps_the_old_login(world: &Wor
         slow.delete("deployments/posts");
         slow.delete("pods/posts-1");
         app.wait_for_rotation(&rotation, |it| it.waiting_for == [consumer.as_str()]).await;
-        wait_for("the finding", async || {
-            app.findings().await.iter().any(|it| it.contains("rollout-halted") && it.contains(cause))
-        })
-        .await;
+        // Pods that have the old value back say nothing about the new one.
+        let is_expected = |text: &String| {
+            text.contains("rollout-halted")
+                && text.contains(cause)
+                && text.contains("rolls the rotation back") == (mishap != Mishap::SecretReverted)
+        };
+        wait_for("the finding", async || app.findings().await.iter().any(is_expected)).await;
         assert!(app.has_first_login().await, "{name}");
 
         resolve(&app, &slow, mishap).await;

@@ -37,6 +37,9 @@ pub struct DeliveryReport {
     /// Whether the instance checks its applications again on request, before an overlap ends.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub confirms_overlap: bool,
+    /// Since when applications that have received the current value have been failing with it.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub failing_since: Option<Time>,
 }
 
 /// An instance reports the result of a trial delivery.
@@ -49,6 +52,8 @@ pub struct ReportDelivery {
     pub is_locked_out: bool,
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub confirms_overlap: bool,
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub fails_with_value: bool,
 }
 
 /// An instance that is expected to deliver a credential, with its last report.
@@ -81,12 +86,14 @@ impl Apply for ReportDelivery {
         let (mut consumer, at) = (state.require_consumer(&self.consumer)?.clone(), state.now());
         let mut reports = consumer.delivery_reports.remove(&self.credential).unwrap_or_default();
         let previous = reports.remove(&self.instance);
+        let failing_since =
+            self.fails_with_value.then(|| previous.as_ref().and_then(|old| old.failing_since).unwrap_or(at));
         let since = previous
             .filter(|old| old.problem.is_empty() == self.problem.is_empty())
             .map_or(at, |old| old.since);
         let Self { is_locked_out, confirms_overlap, .. } = *self;
-        let report =
-            DeliveryReport { at, problem: self.problem.clone(), since, is_locked_out, confirms_overlap };
+        let problem = self.problem.clone();
+        let report = DeliveryReport { at, problem, since, is_locked_out, confirms_overlap, failing_since };
         reports.insert(self.instance.clone(), report.clone());
         // Drop the reports that are no longer expected, such as that of a stopped instance, but always keep this one.
         let expected = state.expected_reports(&consumer, &self.credential, &reports);
@@ -104,6 +111,12 @@ impl Apply for ReportDelivery {
 }
 
 impl Consumer {
+    /// The last report on a credential, if the consumer is a Kubernetes binding. That is what confirms overlaps without an
+    /// instance name: it reports on all of its pods.
+    pub(crate) fn binding_report(&self, credential: &CredentialName) -> Option<&DeliveryReport> {
+        self.delivery_report(credential, "").filter(|report| report.confirms_overlap)
+    }
+
     fn delivery_report(&self, credential: &CredentialName, instance: &str) -> Option<&DeliveryReport> {
         self.delivery_reports.get(credential)?.get(instance)
     }
@@ -118,6 +131,7 @@ impl State {
             last.problem != report.problem
                 || last.is_locked_out != report.is_locked_out
                 || last.confirms_overlap != report.confirms_overlap
+                || last.failing_since.is_some() != report.fails_with_value
                 || self.is_delivery_report_awaited(&report.credential, last)
         })
     }

@@ -201,7 +201,7 @@ impl State {
     }
 
     /// Whether the rotation waits for consumers while the old login works, and is neither aborted nor urgent.
-    pub(super) fn is_ordinary_overlap(&self, rotation: &Rotation) -> bool {
+    pub(crate) fn is_ordinary_overlap(&self, rotation: &Rotation) -> bool {
         rotation.cause != RotationCause::Revoked
             && rotation.ring.is_none()
             && !rotation.is_reverted()

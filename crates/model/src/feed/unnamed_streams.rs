@@ -217,7 +217,10 @@ impl State {
     /// The required consumers for which an acknowledgement without a name has stood for all replicas.
     pub(crate) fn consumers_acknowledged_without_name(&self, rotation: &Rotation) -> Vec<String> {
         self.required_receipts(rotation)
-            .filter(|(consumer, revision)| consumer.unnamed_streams.enforced_up_to >= *revision)
+            .filter(|(consumer, revision)| {
+                consumer.unnamed_streams.enforced_up_to >= *revision
+                    && consumer.binding_report(&rotation.credential).is_none()
+            })
             .map(|(consumer, _)| consumer.name.to_string())
             .collect()
     }

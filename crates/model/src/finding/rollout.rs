@@ -47,8 +47,9 @@ impl FindingSearch<'_> {
         let outage =
             if is_outage && fleet.instances.len() > 1 { " No instance is known to serve." } else { "" };
         let text = format!(
-            "The rollout of `{credential}` has halted, and Revolve has not disabled the old login.{outage}{} {}",
+            "The rollout of `{credential}` has halted, and Revolve has not disabled the old login.{outage}{}{} {}",
             self.warn_of_stores(rotation),
+            self.announce_rollback(rotation),
             describe_halt(halting, alternative)
         );
         let owners = [self.selected_owner_of(credential)?, halting.consumer.owner.clone()];
@@ -76,6 +77,16 @@ impl FindingSearch<'_> {
             " Readers of {} get the new version. If it is at fault, abort the rotation before they start or reload.",
             list_named("store", &Vec::from_iter(stores))
         )
+    }
+
+    /// A sentence, with its leading space, if the rotation is going to roll back by itself.
+    fn announce_rollback(self, rotation: &Rotation) -> String {
+        self.state.failure_limit_of(rotation).map_or_else(String::new, |limit| {
+            format!(
+                " Revolve rolls the rotation back once the failure has lasted for {}.",
+                describe_span(limit)
+            )
+        })
     }
 
     /// Reports the refused restarts that no rotation waits for, such as those after a restore or of an optional consumer.

@@ -374,6 +374,17 @@ note_codes! {
     AcknowledgedWithoutName "an acknowledgement without an instance name was taken for all replicas of {consumers}",
 
     RefusedVersionRolledBack "The target refused the new version of `{name}` while a store or a Kubernetes Secret \
-        handed it out, so Revolve rolled the rotation back. Restart the applications that have read the refused version, \
+        handed it out, so Revolve aborted the rotation. Restart the applications that have read the refused version, \
         and find out what changed it at the target.",
+    FailingVersionRolledBack "Consumer `{consumer}` kept failing with the new version of `{name}` while a store or a \
+        Kubernetes Secret handed it out, so Revolve aborted the rotation. Fix the cause, and rotate again. The consumer \
+        reported: {detail}",
+    AbortedVersionLeftInStore "`{path}` in store `{store}` may hold a version of `{name}` that was aborted and will stop \
+        working. Revolve has not written the old version back, because the credential no longer lists that secret. Correct \
+        it yourself, or add it to the credential's `stores` again.",
+    AutomaticRollbackFailed "The new version of `{name}` does not work for its applications, and Revolve could not roll {id} \
+        back, because the old version no longer works either. Stores and Kubernetes Secrets keep the new version. Find out \
+        what changed the old login at the target. `revolve rotation get` shows what has failed.",
+    FailureRecurs "the old login is kept, because consumer `{consumer}` keeps failing after it has started with the new \
+        version: {detail}",
 }

@@ -191,7 +191,9 @@ impl Apply for RecordLoginChecks {
             }
             let row =
                 LoginCheck { credential, version, at: now, found, note, stores, is_awaited, is_repair_due };
-            state.restore.login_checks.put(key, row);
+            let previous = state.login_checks().get(&key).map(|last| last.found);
+            state.restore.login_checks.put(key.clone(), row);
+            state.follow_login_check(&key, previous);
             if let Some(row) = withheld.filter(|row| !is_awaited && state.is_current_refused(row)) {
                 state.record_lost_replacement(&row);
             }

@@ -51,7 +51,7 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
         store_change: rotation.readers.store_change.clone(),
         stores_written_ago: state.now().since(state.last_store_write(rotation)),
         must_confirm_idle,
-        must_confirm_survivor: state.must_confirm_survivor(rotation),
+        must_match_old_version: state.must_match_old_version(rotation),
         fallback_user: state.fallback_user_of(rotation),
         may_install_again: state.may_install_again(rotation),
         was_installed_again: state.was_installed_again(rotation),
@@ -88,7 +88,7 @@ fn earlier_values(state: &State, rotation: &Rotation) -> Vec<EarlierValue> {
 
 fn survivor_doubt(state: &State, credential: &Credential, rotation: &Rotation) -> Option<SurvivorDoubt> {
     let number = credential.current?;
-    if !state.must_test_survivor(rotation) {
+    if !state.must_test_current_login(rotation) {
         return None;
     }
     if state.refused_logins().any(|check| check.credential == credential.name && check.version == number) {

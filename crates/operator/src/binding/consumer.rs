@@ -45,6 +45,16 @@ pub struct BoundCredential {
     generation: u64,
 }
 
+/// What a binding's problem means for its running pods.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum PodImpact {
+    None,
+    /// A workload has failed with the new value, while the old one still works.
+    FailingWithNewValue,
+    /// Pods have a value that no longer works.
+    LockedOut,
+}
+
 /// Acts as a binding's consumer. Its fields only save calls, and may be lost at any time.
 #[derive(Default)]
 pub struct ConsumerSession {
@@ -390,7 +400,7 @@ impl ConsumerSession {
         context: &OperatorContext,
         consumer: &Consumer,
         problem: Option<&str>,
-        is_locked_out: bool,
+        impact: PodImpact,
     ) -> Result<bool, Error> {
         self.has_reported_success &= problem.is_none();
         if self.has_reported_success {
@@ -400,7 +410,8 @@ impl ConsumerSession {
         let request = ReportDeliveryRequest {
             credential: credentials.next().cloned().unwrap_or_default(),
             problem: problem.map(single_line).unwrap_or_default(),
-            locked_out: is_locked_out && problem.is_some(),
+            locked_out: impact == PodImpact::LockedOut && problem.is_some(),
+            fails_with_value: impact == PodImpact::FailingWithNewValue && problem.is_some(),
             confirms_overlap: true,
             instance: String::new(),
         };

@@ -2,7 +2,9 @@
 //! without an overlap. During an overlap, a binding also withdraws an acknowledgement that no longer holds.
 
 use super::{
-    consumer::{BoundCredential, CREDENTIAL_NOT_FOUND, NO_VALID_VERSION, find_consumer, remove_consumer},
+    consumer::{
+        BoundCredential, CREDENTIAL_NOT_FOUND, NO_VALID_VERSION, PodImpact, find_consumer, remove_consumer,
+    },
     reconcile::BindingPass,
     rollout::{RolloutState, SecretRollout, obstacles},
     secret::{BoundSecret, SECRET_NOT_WRITABLE},
@@ -69,6 +71,13 @@ impl BindingPass<'_> {
             Err(error) => Some(error.to_string()),
         };
         let problem = problem.map(|text| format!("in namespace `{}`, {text}", self.binding.namespace_name()));
+        let impact = if self.has_locked_out_pods {
+            PodImpact::LockedOut
+        } else if self.status.failed_workloads.is_empty() {
+            PodImpact::None
+        } else {
+            PodImpact::FailingWithNewValue
+        };
         let session = &mut self.memory.session;
         if let Some(problem) = &problem {
             session.report_failure(problem.clone()).await?;
@@ -78,9 +87,8 @@ impl BindingPass<'_> {
         if bound.is_about_to_change || may_end_overlap {
             session.forget_report();
         }
-        let is_recorded = session
-            .report_delivery(self.context, &bound.consumer, problem.as_deref(), self.has_locked_out_pods)
-            .await?;
+        let is_recorded =
+            session.report_delivery(self.context, &bound.consumer, problem.as_deref(), impact).await?;
         // Below feature level 5, only a job can delay the rotation.
         if !is_recorded && problem.is_some() && outcome.is_err() && !bound.has_overlap() {
             let job = ("binding-not-ready", bound.credential.current_version);
@@ -151,7 +159,7 @@ impl BindingPass<'_> {
             self.binding.namespace_name(),
             consumer.name
         );
-        self.memory.session.report_delivery(self.context, &consumer, Some(&problem), false).await?;
+        self.memory.session.report_delivery(self.context, &consumer, Some(&problem), PodImpact::None).await?;
         Ok(())
     }
 }

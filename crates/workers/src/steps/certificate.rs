@@ -78,7 +78,7 @@ async fn confirm_successor(
     rotation: &RotationContext,
     provider: &dyn Provider,
 ) -> Result<(), (Fault, KeepReason)> {
-    if !rotation.proof.may_keep_for_clients && !rotation.proof.must_confirm_survivor {
+    if !rotation.proof.may_keep_for_clients && !rotation.proof.must_match_old_version {
         return Ok(());
     }
     let (Some(new), Some(old)) = (&rotation.survivor, rotation.retiring.last()) else { return Ok(()) };

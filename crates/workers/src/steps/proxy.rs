@@ -86,7 +86,7 @@ pub(super) async fn confirm_survivor(
     provider: &dyn Provider,
 ) -> Result<(), Fault> {
     let (Some(old), Some(new)) = (rotation.retiring.last(), &rotation.survivor) else { return Ok(()) };
-    if rotation.proof.must_confirm_survivor
+    if rotation.proof.must_match_old_version
         && may_have_password_list(task)
         && let Some((place, Probe::Refused(reason))) =
             probe_within(RETIRED_PROBE_TIMEOUT, provider, &new.login).await

@@ -146,7 +146,7 @@ pub(super) async fn find_lost_rights(
 /// The old and the new version, if a difference in their rights may keep the old one.
 fn versions_to_compare(rotation: &RotationContext) -> Option<(&OpenedVersion, &OpenedVersion)> {
     let (old, new) = (rotation.retiring.last()?, rotation.survivor.as_ref()?);
-    let may_keep = rotation.proof.must_confirm_survivor && !rotation.proof.is_about_to_expire;
+    let may_keep = rotation.proof.must_match_old_version && !rotation.proof.is_about_to_expire;
     (may_keep && old.number < new.number).then_some((old, new))
 }
 

@@ -362,7 +362,7 @@ async fn the_old_user_stays_while_it_has_a_right_that_the_new_one_lacks() {
     stage.set_param("manage_second_user", true);
     let second = stage.publish_version(&run, Some(&first), 2).await;
     let mut retirement = RotationContext { retiring: vec![first.clone()], survivor: Some(second), ..run };
-    retirement.proof.must_confirm_survivor = true;
+    retirement.proof.must_match_old_version = true;
     stage.sql("postgres", "ALTER ROLE owner REPLICATION").await;
     let outcome = stage.perform(Step::Retire, &retirement).await;
     assert!(outcome.to_string().contains("`owner` has REPLICATION"), "{outcome}");
@@ -394,7 +394,7 @@ async fn the_old_user_stays_while_its_worker_is_too_old_to_compare_rights() {
     let first = stage.publish_version(&run, None, 1).await;
     let second = stage.publish_version(&run, Some(&first), 2).await;
     let mut retirement = RotationContext { retiring: vec![first.clone()], survivor: Some(second), ..run };
-    retirement.proof.must_confirm_survivor = true;
+    retirement.proof.must_match_old_version = true;
     let mut task = stage.task(Step::Retire, StepSubject::Rotation(retirement));
     task.target.network = Some("dmz".parse().unwrap());
     let tools = RemoteTools { local: Arc::new(RealTools::default()), relay: Arc::new(OlderWorker) };

@@ -236,6 +236,7 @@ fn fail_delivery(machine: &mut Machine) {
         problem: "the disk is full".into(),
         is_locked_out: false,
         confirms_overlap: false,
+        fails_with_value: false,
     });
 }
 

@@ -39,6 +39,7 @@ fn report(instance: &str, problem: &str) -> ReportDelivery {
         problem: problem.into(),
         is_locked_out: false,
         confirms_overlap: false,
+        fails_with_value: false,
     }
 }
 

@@ -7,8 +7,8 @@ use super::machine::{
 use crate::{
     caps,
     command::{
-        AbortRotation, PutCredential, PutSchedule, PutStore, RaiseLevel, RecordLoginChecks, RecordSecretRead,
-        RetryRotation, StoreCheckResult, TriggerSchedule, WaiveReceipt,
+        AbortRotation, PutCredential, PutStore, RaiseLevel, RecordLoginChecks, RetryRotation,
+        StoreCheckResult, TriggerSchedule,
     },
     feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
@@ -24,12 +24,15 @@ use crate::{
         schedule::OverlapEndAction,
     },
     time::Span,
-    timing::Timing,
 };
 
-const OVERLAP: Span = Span::hours(1);
+pub(super) const OVERLAP: Span = Span::hours(1);
 
-fn in_overlap(level: Level, action: OverlapEndAction, has_consumer: bool) -> (Machine, RotationId) {
+pub(super) fn in_overlap(
+    level: Level,
+    action: OverlapEndAction,
+    has_consumer: bool,
+) -> (Machine, RotationId) {
     in_overlap_of(OVERLAP, level, action, has_consumer)
 }
 
@@ -177,41 +180,15 @@ fn the_next_rotation_takes_over_only_an_idle_version_and_checks_it_again() {
     let next = machine.trigger();
     let rotation = machine.rotation(next);
     assert!(machine.state.must_confirm_idle(&rotation) && machine.state.must_confirm_stores(&rotation));
-    assert!(machine.state.must_confirm_survivor(&rotation));
+    assert!(machine.state.must_match_old_version(&rotation));
     machine.attempt(Job::Rotation(next), Step::Retire, repaired());
     assert_eq!(machine.rotation(next).progress.retry.not_before, machine.now.plus(overlap));
 
     machine.state.waive_reader_guard(next);
     let rotation = machine.rotation(next);
     assert!(!machine.state.must_confirm_idle(&rotation) && !machine.state.must_confirm_stores(&rotation));
-    assert!(!machine.state.must_confirm_survivor(&rotation));
+    assert!(!machine.state.must_match_old_version(&rotation));
     assert!(rotation.progress.retry.not_before <= machine.now);
-}
-
-#[test]
-fn the_next_rotation_leaves_the_readers_of_a_store_time_to_refresh_their_cache() {
-    let trigger = || TriggerSchedule { name: name("nightly") };
-    for is_aborted in [false, true] {
-        let (mut machine, id) = in_overlap_of(Span::hours(3), Level::NEWEST, OverlapEndAction::Hold, false);
-        if is_aborted {
-            machine.ok(AbortRotation { id, reason: "a test".into() });
-            machine.perform(id, &[Step::Rollback]);
-        }
-        // A run of the schedule becomes due meanwhile.
-        let timing = Timing::Every { period: Span::minutes(45), phase: Span(0) };
-        machine.ok(PutSchedule { timing, ..schedule("nightly", "orders-db") });
-        machine.refused(Code::RotationInFlight, trigger());
-        watch_for(&mut machine, id, Span::minutes(59), &idle());
-        assert_eq!(machine.stage(id), RotationStage::Drain);
-        machine.refused(Code::RotationInFlight, trigger());
-        machine.wait(Span::minutes(1));
-        // After an abort the credential still has its old value, so the run was delayed instead of skipped.
-        assert_eq!(machine.credential().rotation != Some(id), is_aborted);
-        let next = if is_aborted { machine.credential().rotation.unwrap() } else { machine.trigger() };
-        assert_eq!(machine.stage(next), RotationStage::Retire);
-    }
-    let (mut machine, _) = in_overlap(Level::FIFTH, OverlapEndAction::Hold, false);
-    machine.trigger();
 }
 
 #[test]
@@ -251,7 +228,7 @@ fn an_abort_keeps_a_published_version_while_an_undeclared_application_uses_it() 
             watch_for(&mut machine, id, Span::minutes(10), &idle());
             assert_eq!(machine.stage(id) == RotationStage::Retire, is_required == Some(true));
             watch_for(&mut machine, id, OVERLAP, &idle());
-            assert!(machine.state.must_test_survivor(&machine.rotation(id)));
+            assert!(machine.state.must_test_current_login(&machine.rotation(id)));
             assert_eq!(machine.run(id), [Step::Retire, Step::Sever, Step::ProveRefused]);
             assert_eq!((machine.stage(id), machine.credential().current), (RotationStage::Aborted, Some(1)));
         }
@@ -439,76 +416,5 @@ fn the_failure_of_a_store_is_not_attributed_to_the_target() {
             machine.state.findings_of_kinds(kinds, &Default::default(), machine.now, &Default::default());
         assert!(found[0].cause.ends_with(place), "{found:?}");
         assert!(found[0].alert_group.as_ref().unwrap().starts_with(group), "{found:?}");
-    }
-}
-
-#[test]
-fn a_consumer_that_reads_from_revolve_does_not_represent_the_readers_of_a_store() {
-    let (minimum, second) = (Span::minutes(10), Span::seconds(1));
-    for (level, reads, overlap_min, expected) in [
-        (Level::FIFTH, true, Span(0), Span(0)),
-        (Level::SIXTH, false, Span(0), Span(0)),
-        (Level::SIXTH, true, Span(0), OVERLAP),
-        (Level::SIXTH, true, minimum, minimum),
-        (Level::SIXTH, false, minimum, minimum),
-    ] {
-        let mut machine = with_store(OVERLAP, overlap_min, level, OverlapEndAction::Hold);
-        machine.ok(consumer("edge", true));
-        if reads {
-            let (credential, reader) = (name("orders-db"), Some(name("edge")));
-            machine.ok(RecordSecretRead { credential, version: 1, reader, address: String::new() });
-        }
-        let id = machine.trigger();
-        machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
-        // The readers get as long to switch back after an abort.
-        for is_aborted in [false, true] {
-            let case = format!("{level:?}, {reads}, {overlap_min}, {is_aborted}");
-            if is_aborted {
-                machine.ok(AbortRotation { id, reason: "it fails".into() });
-                machine.perform(id, &[Step::Rollback]);
-            }
-            acknowledge(&mut machine, id);
-            machine.wait(Span(expected.0.saturating_sub(second.0)));
-            assert_eq!(machine.rotation(id).is_acknowledged, expected == Span(0), "{case}");
-            assert_eq!(machine.stage(id), RotationStage::Drain, "{case}");
-        }
-        watch_for(&mut machine, id, Span::minutes(1), &idle());
-        assert_eq!(machine.stage(id), RotationStage::Retire, "{level:?}, {reads}, {overlap_min}");
-    }
-}
-
-#[test]
-fn only_a_consumer_that_acknowledges_represents_the_readers_of_a_store() {
-    for (is_aborted, is_late) in [(false, false), (false, true), (true, false), (true, true)] {
-        let mut machine = with_store(OVERLAP, Span(0), Level::NEWEST, OverlapEndAction::Hold);
-        machine.ok(consumer("edge", true));
-        let (credential, reader) = (name("orders-db"), Some(name("edge")));
-        machine.ok(RecordSecretRead { credential, version: 1, reader, address: String::new() });
-        if !is_late {
-            machine.ok(consumer("pipeline", true));
-        }
-        let id = machine.trigger();
-        machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
-        if is_aborted {
-            acknowledge(&mut machine, id);
-            machine.ok(AbortRotation { id, reason: "it fails".into() });
-            machine.perform(id, &[Step::Rollback]);
-        }
-        acknowledge(&mut machine, id);
-        if is_late {
-            machine.ok(consumer("pipeline", true));
-        } else {
-            let revision = machine.rotation(id).published_revision.unwrap();
-            machine.ok(WaiveReceipt {
-                consumer: name("pipeline"),
-                revision,
-                reason: "gone".into(),
-                lasts: Span(0),
-            });
-        }
-        watch_for(&mut machine, id, Span(OVERLAP.0 / 2), &idle());
-        assert_eq!(machine.stage(id), RotationStage::Drain, "{is_aborted}, {is_late}");
-        watch_for(&mut machine, id, OVERLAP, &idle());
-        assert_eq!(machine.stage(id), RotationStage::Retire, "{is_aborted}, {is_late}");
     }
 }

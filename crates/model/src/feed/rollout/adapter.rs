@@ -148,7 +148,7 @@ impl State {
     fn is_up_to_date(&self, consumer: &Consumer, instance: &str, row: &RunningInstance) -> bool {
         let is_unenforced = |revision: u64| {
             self.version_in_event(revision).is_some_and(|(credential, _)| row.follows(&credential.name))
-                && !has_enforced(consumer, instance, revision)
+                && !consumer.is_enforced_by(instance, revision)
         };
         // It may never receive the events from before it joined, unless a rotation waits for them.
         let recent = self.outstanding_events(consumer).filter(|event| event.at >= row.status.joined);
@@ -168,7 +168,7 @@ impl State {
     ) -> impl Iterator<Item = &'a Credential> {
         let waiting = self.rollouts_of(consumer).filter(move |rotation| {
             self.awaited_revision(rotation, consumer).is_some_and(|revision| {
-                !has_enforced(consumer, instance, revision)
+                !consumer.is_enforced_by(instance, revision)
                     && self.follows_event(consumer, instance, revision)
             })
         });
@@ -201,9 +201,12 @@ impl State {
     }
 }
 
-fn has_enforced(consumer: &Consumer, instance: &str, revision: u64) -> bool {
-    consumer.has_settled(revision)
-        || consumer.instance_enforced.get(instance).is_some_and(|it| it.contains(revision))
+impl Consumer {
+    /// Whether this instance has enforced an event, or the consumer as a whole has settled it.
+    pub(crate) fn is_enforced_by(&self, instance: &str, revision: u64) -> bool {
+        self.has_settled(revision)
+            || self.instance_enforced.get(instance).is_some_and(|it| it.contains(revision))
+    }
 }
 
 fn request_turn(fleet: &mut InstanceFleet, index: usize, condition: ValueCondition) {

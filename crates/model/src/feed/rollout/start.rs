@@ -19,6 +19,7 @@ use crate::{
         budget::{FleetRole, InstanceState, ValueCondition},
         instance::RunningInstance,
     },
+    hooks,
     name::ConsumerName,
     process::rotation::Rotation,
     resource::{
@@ -42,6 +43,7 @@ impl State {
             && rotation.ring.is_none()
             && rotation.reverting.is_none()
             && !rotation.replaces_exposed_value()
+            && !hooks::is_leaked(self, &credential.name, old.number)
             && credential.current > Some(old.number)
             && self.condition_of(&credential.name, old.number) == ValueCondition::Working;
         if !can_wait {

@@ -34,8 +34,14 @@ impl State {
                 self.destroy_retired_versions(rotation);
                 self.schedule_pending_retirements(rotation);
             }
-            RotationStage::Rollback if rotation.reverting.is_some() => self.start_reverse_overlap(rotation),
-            RotationStage::Rollback => self.roll_back_versions(rotation),
+            RotationStage::Rollback => {
+                self.report_removed_stores(rotation);
+                if rotation.reverting.is_some() {
+                    self.start_reverse_overlap(rotation);
+                } else {
+                    self.roll_back_versions(rotation);
+                }
+            }
             RotationStage::Prepare
             | RotationStage::Install
             | RotationStage::Uncertain

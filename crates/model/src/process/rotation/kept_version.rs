@@ -41,7 +41,7 @@ impl State {
         is_kept
             && rotation.stage == RotationStage::Retire
             && rotation.order == RotationOrder::OverlapFirst
-            && self.must_confirm_survivor(rotation)
+            && self.must_match_old_version(rotation)
             && self.version_in_use(rotation).is_some()
     }
 

@@ -10,6 +10,7 @@
 //! A retirement that its tests have stopped can still be aborted; see the module `kept_version`.
 //! A key ring adds `distribute` after `install`; see the module `key_ring`.
 
+mod automatic_rollback;
 pub(super) mod commands;
 mod delivery_check;
 mod early_ending;
@@ -27,7 +28,7 @@ pub(super) mod overlap;
 mod overtake;
 pub(super) mod pending_retirement;
 mod places;
-mod refused_version;
+mod relapse;
 mod reorder;
 mod replay;
 mod replica_session;
@@ -64,6 +65,7 @@ pub use delivery_check::DeliveryCheck;
 pub use kept_version::RetirementStatus;
 pub use key_ring::{ReportReencryption, RingProgress};
 pub use manual::ConfirmStep;
+pub use relapse::Relapses;
 pub use replica_session::ReplicaSearch;
 pub use scheduled::TriggerSchedule;
 pub use stores::ReaderGuard;

@@ -34,8 +34,10 @@ use crate::{
 impl State {
     pub(crate) fn finish_rotation_step(&mut self, id: RotationId, outcome: &StepOutcome) -> CommandOutcome {
         let Some(mut rotation) = self.rotations().get(&id).cloned() else { return unknown_rotation(id) };
-        // The old version may have been used while the checks were failing, so the quiet period starts again.
-        if rotation.is_seen_in_use() && rotation.progress.retry.count > 0 {
+        // The old version may have been used while the checks were failing, so the quiet period starts again. So does
+        // the time for which a consumer may fail.
+        let has_no_quiet_period = rotation.watch.is_active && rotation.last_used.is_none();
+        if (rotation.is_seen_in_use() || has_no_quiet_period) && rotation.progress.retry.count > 0 {
             rotation.watch.resumed_at = Some(self.now());
         }
         // A retirement waits only for the users that its latest attempt has found.
@@ -186,7 +188,10 @@ impl State {
             StepOutcome::Unfinished(UnfinishedStep::Placeholder(key)) => {
                 self.set_placeholder(&rotation.credential, Some(key.clone()));
             }
-            StepOutcome::Unfinished(UnfinishedStep::Irreversible) => rotation.reverting = None,
+            StepOutcome::Unfinished(UnfinishedStep::Irreversible) => {
+                rotation.reverting = None;
+                self.report_failed_rollback(rotation);
+            }
             StepOutcome::Unfinished(UnfinishedStep::OtherRights { difference }) => {
                 self.report_unexpected_rights(rotation, difference)
             }

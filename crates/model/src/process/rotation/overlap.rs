@@ -189,6 +189,9 @@ impl State {
     /// Ends the drain when all required consumers have acknowledged or the overlap has expired, unless a consumer job
     /// still needs it.
     fn check_overlap(&mut self, id: RotationId) {
+        if self.roll_back_if_failing(id) || self.track_relapses(id) {
+            return;
+        }
         self.start_replica_search(id);
         let is_suspended = self.suspend_overlap_if_held(id);
         if !is_suspended {
@@ -353,6 +356,7 @@ impl State {
             true
         } else if rotation.is_reverted() {
             self.may_use_aborted_version(credential, rotation)
+                || self.removed_stores(rotation).next().is_some()
         } else {
             self.required_consumers_of(rotation).next().is_none()
         }

@@ -66,6 +66,7 @@ impl State {
             && self.version_in_use(rotation).is_some();
         let may_have_switched = || {
             !credential.stores.is_empty()
+                || !rotation.publishes_to.is_empty()
                 || self.has_served_certificate(&credential.name)
                 || (rotation.published_revision.is_some()
                     && (self.may_have_undeclared_readers(credential)

@@ -11,7 +11,7 @@ use crate::{
     caps,
     finding::Kind,
     level::Level,
-    name::{CredentialName, RotationId},
+    name::{CredentialName, RotationId, StoreName},
     note::{Note, NoteCode, note},
     process::attempt::{FailureClass, Job, KeepReason, Step, StepFailure, StepOutcome},
     resource::{
@@ -66,6 +66,27 @@ impl State {
         let publishes_to: Vec<_> = stores.map(|it| (it.store.clone(), it.path.clone())).collect();
         if self.level() >= Level::SIXTH && publishes_to != rotation.publishes_to {
             self.write_rotation(Rotation { publishes_to, ..rotation.clone() });
+        }
+    }
+
+    /// The stores and paths that the rotation has published to, and that the credential no longer lists. An abort cannot
+    /// write the old version there, so their readers get the full overlap.
+    pub(super) fn removed_stores<'a>(
+        &'a self,
+        rotation: &'a Rotation,
+    ) -> impl Iterator<Item = &'a (StoreName, String)> {
+        let listed = self.credentials().get(&rotation.credential).map_or(&[][..], |it| &it.stores);
+        let is_listed =
+            |store: &StoreName, path: &str| listed.iter().any(|it| it.store == *store && it.path == path);
+        rotation.publishes_to.iter().filter(move |(store, path)| !is_listed(store, path))
+    }
+
+    /// Must be called when a rollback has written the old version to the credential's stores.
+    pub(super) fn report_removed_stores(&mut self, rotation: &Rotation) {
+        for (store, path) in Vec::from_iter(self.removed_stores(rotation).cloned()) {
+            let note = note!(AbortedVersionLeftInStore, path, store, rotation.credential);
+            let topic = format!("removed/{store}");
+            self.record_credential_finding(&rotation.credential, Kind::StoreOutdated, &topic, note);
         }
     }
 
@@ -150,15 +171,15 @@ impl State {
     }
 
     /// Whether the step has to confirm that the current version can do what the old one does, before that may end. An abort
-    /// needs only [`Self::must_test_survivor`], because other rights may be the very reason for it.
+    /// needs only [`Self::must_test_current_login`], because other rights may be the very reason for it.
     #[must_use]
-    pub fn must_confirm_survivor(&self, rotation: &Rotation) -> bool {
-        rotation.reverting.is_none() && self.must_test_survivor(rotation)
+    pub fn must_match_old_version(&self, rotation: &Rotation) -> bool {
+        rotation.reverting.is_none() && self.must_test_current_login(rotation)
     }
 
     /// Whether the step has to confirm that the target accepts the current version before the other one may end.
     #[must_use]
-    pub fn must_test_survivor(&self, rotation: &Rotation) -> bool {
+    pub fn must_test_current_login(&self, rotation: &Rotation) -> bool {
         let Some(credential) = self.credentials().get(&rotation.credential) else { return false };
         matches!(rotation.stage, RotationStage::Drain | RotationStage::Retire)
             && rotation.ring.is_none()

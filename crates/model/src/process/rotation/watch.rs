@@ -7,7 +7,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ReplicaSearch, Rotation, RotationCause, RotationStage};
+use super::{Relapses, ReplicaSearch, Rotation, RotationCause, RotationStage};
 use crate::{
     State,
     apply::truncate_str,
@@ -40,6 +40,8 @@ pub struct OverlapWatch {
     /// The check that was running when the last consumer acknowledged. It may have seen that consumer on the old version.
     pub early_fence: Option<u64>,
     pub replica_search: ReplicaSearch,
+    #[serde(default)]
+    pub relapses: Relapses,
 }
 
 impl Rotation {

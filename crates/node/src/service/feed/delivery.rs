@@ -78,7 +78,14 @@ async fn report_delivery(
     call: &ApiCall,
     request: v1::ReportDeliveryRequest,
 ) -> Result<v1::ReportDeliveryResponse, CallError> {
-    let v1::ReportDeliveryRequest { instance, credential, problem, locked_out, confirms_overlap } = request;
+    let v1::ReportDeliveryRequest {
+        instance,
+        credential,
+        problem,
+        locked_out,
+        confirms_overlap,
+        fails_with_value,
+    } = request;
     let (consumer, credential) =
         (caller_consumer(&call.caller)?, document::parse("credential", &credential)?);
     call.record_object("consumer", consumer.as_str());
@@ -91,6 +98,7 @@ async fn report_delivery(
         problem,
         is_locked_out: locked_out,
         confirms_overlap,
+        fails_with_value: confirms_overlap && fails_with_value,
     };
     let recorded = state.level() >= Level::FIFTH;
     if recorded && state.needs_delivery_report(&report) {

@@ -285,7 +285,7 @@ impl<'a> TrialRotation<'a> {
         // no longer tracked, and waits for neither.
         let mut retirement = rotation(self);
         if self.suite.strategy.has_overlap() && self.versions.iter().any(|it| it.number == old.number) {
-            retirement.proof.must_confirm_survivor = true;
+            retirement.proof.must_match_old_version = true;
             retirement.proof.survivor_doubt = Some(SurvivorDoubt::Untested);
         }
         let retired = self.run_rotation_step(Step::Retire, retirement).await?;

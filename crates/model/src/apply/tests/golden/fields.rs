@@ -120,6 +120,7 @@ fn delivery_reports_keep_their_form() {
         problem: "p".into(),
         is_locked_out: true,
         confirms_overlap: false,
+        fails_with_value: false,
     };
     assert_eq!(postcard::to_vec(&report).unwrap(), b"\x01c\x01i\x01d\x01p\x01");
     let command = Command::from(report);
@@ -130,6 +131,7 @@ fn delivery_reports_keep_their_form() {
         since: Time(1),
         is_locked_out: false,
         confirms_overlap: false,
+        failing_since: None,
     };
     assert_eq!(postcard::to_vec(&stored).unwrap(), b"\x02\x01p\x01\x00");
     assert_numbered(&[

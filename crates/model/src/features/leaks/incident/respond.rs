@@ -42,6 +42,11 @@ impl State {
         }
     }
 
+    pub(crate) fn has_open_leak(&self, credential: &CredentialName, version: u32) -> bool {
+        let mut open = self.index.features.open_leaks().iter().filter_map(|id| self.incidents().get(id));
+        open.any(|leak| leak.found.subject == LeakSubject::Version(credential.clone(), version))
+    }
+
     pub(crate) fn pass_leak_deadline(&mut self, id: LeakId) {
         self.update_leak(id, |leak| leak.is_past_deadline = true);
     }

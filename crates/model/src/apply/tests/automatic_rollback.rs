@@ -1,0 +1,409 @@
+//! A store must not keep handing out a version that does not work while the previous one does.
+
+use super::{
+    evidence::check_of_second_version,
+    findings::findings_of,
+    incident::report,
+    instances::Rollout,
+    machine::{Machine, alternating, consumer, credential, failed, name, revoke, schedule},
+    overlap_watch::{acknowledge, idle, in_overlap_of, in_use, watch_for, with_store},
+};
+use crate::{
+    command::{AbortRotation, PutCredential, PutStore, RaiseLevel, ReportDelivery, WaiveReceipt},
+    features::leaks::fingerprint::LeakSubject,
+    feed::event::{ReasonCode, RevocationSubject},
+    finding::Kind,
+    level::Level,
+    name::RotationId,
+    process::{
+        attempt::{FailureClass, Job, KeepReason, Liveness, Step, StepFailure, StepOutcome, UnfinishedStep},
+        rotation::RotationStage,
+    },
+    resource::{
+        credential::{LeakAction, SecretPlacement},
+        schedule::OverlapEndAction,
+    },
+    time::Span,
+};
+
+const OVERLAP: Span = Span::hours(1);
+
+/// A rotation from version 1 to 2 whose next step is `step`.
+fn rotation_before(step: Step, has_store: bool) -> (Machine, RotationId) {
+    let mut machine = Machine::alternating();
+    machine.ok(RaiseLevel { to: Level::SIXTH });
+    if has_store {
+        machine.ok(PutStore { name: name("kv"), kind: "vault".into(), params: [].into(), access: None });
+        let stores = vec![SecretPlacement { store: name("kv"), path: "orders".into(), keys: [].into() }];
+        machine.ok(PutCredential { stores, ..credential("orders-db", alternating()) });
+    }
+    let mut nightly = schedule("nightly", "orders-db");
+    (nightly.policy.on_overlap_end, nightly.policy.overlap_max) = (OverlapEndAction::Retire, OVERLAP);
+    machine.ok(nightly);
+    let id = machine.trigger();
+    machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
+    if step == Step::Retire {
+        machine.wait(OVERLAP);
+    }
+    (machine, id)
+}
+
+fn kept(reason: KeepReason) -> StepOutcome {
+    let failure = StepFailure::new(FailureClass::RejectedByTarget, "the old login is kept".into());
+    StepOutcome::Failed { failure: StepFailure { kept: Some(reason), ..failure }, retry_after: Span(0) }
+}
+
+fn binding_report(fails_with_value: bool) -> ReportDelivery {
+    ReportDelivery {
+        consumer: name("edge"),
+        instance: String::new(),
+        credential: name("orders-db"),
+        problem: String::new(),
+        is_locked_out: false,
+        confirms_overlap: true,
+        fails_with_value,
+    }
+}
+
+fn attempt_all(machine: &mut Machine, id: RotationId, step: Step, outcomes: &[&StepOutcome]) {
+    for outcome in outcomes {
+        machine.wait_for_retry(id);
+        machine.attempt(Job::Rotation(id), step, (*outcome).clone());
+    }
+}
+
+#[test]
+fn a_rotation_with_stores_rolls_back_after_two_refusals_in_a_row() {
+    let (refused, unconfirmed) = (kept(KeepReason::NewValueRefused), kept(KeepReason::Unconfirmed));
+    let other_rights = kept(KeepReason::OtherRights);
+    let histories: [(&[&StepOutcome], bool); 5] = [
+        (&[&refused], false),
+        (&[&refused, &refused], true),
+        (&[&refused, &unconfirmed, &refused], false),
+        (&[&unconfirmed, &refused, &refused], true),
+        (&[&other_rights, &other_rights], false),
+    ];
+    for step in [Step::Watch, Step::Retire] {
+        for has_store in [false, true] {
+            for (outcomes, is_refused) in histories {
+                let (mut machine, id) = rotation_before(step, has_store);
+                attempt_all(&mut machine, id, step, outcomes);
+                let rolls_back = machine.stage(id) == RotationStage::Rollback;
+                assert_eq!(rolls_back, has_store && is_refused, "{step:?}, {has_store}, {outcomes:?}");
+                if !rolls_back {
+                    continue;
+                }
+                machine.perform(id, &[Step::Rollback]);
+                assert_eq!(machine.credential().current, Some(1));
+                machine.wait(OVERLAP);
+                machine.run(id);
+                assert_eq!(machine.stage(id), RotationStage::Aborted);
+                assert!(machine.version_state(1).is_live() && !machine.version_state(2).is_live());
+                let finding =
+                    machine.state.recorded_finding(Kind::RolloutHalted, "credential/orders-db/rollback");
+                assert!(finding.unwrap().text.describe().contains("aborted the rotation"));
+            }
+        }
+    }
+}
+
+#[test]
+fn the_new_version_of_a_store_or_a_binding_is_tested_during_the_overlap() {
+    for (has_store, has_binding) in [(false, false), (true, false), (false, true)] {
+        let (mut machine, id) = rotation_before(Step::Watch, has_store);
+        machine.ok(consumer("edge", true));
+        machine.ok(ReportDelivery { confirms_overlap: has_binding, ..binding_report(false) });
+        let due = [9, 10].map(|minutes| {
+            let at = machine.now.plus(Span::minutes(minutes));
+            machine.state.versions_due_for_login_check(None, at).any(|version| version.number == 2)
+        });
+        assert_eq!(due, [false, has_store || has_binding]);
+        let refused = kept(KeepReason::NewValueRefused);
+        attempt_all(&mut machine, id, Step::Watch, &[&refused, &refused]);
+        assert_eq!(machine.stage(id) == RotationStage::Rollback, has_store || has_binding);
+    }
+}
+
+#[test]
+fn a_refusal_that_may_have_revived_a_revoked_password_is_left_to_a_person() {
+    let (mut machine, id) = rotation_before(Step::Watch, true);
+    machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::KeyCompromise));
+    machine.run(id);
+    let id = machine.trigger();
+    machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
+    let refused = kept(KeepReason::NewValueRefused);
+    attempt_all(&mut machine, id, Step::Watch, &[&refused, &refused]);
+    assert_eq!(machine.stage(id), RotationStage::Drain);
+}
+
+#[test]
+fn a_refusal_does_not_bring_back_a_version_that_may_be_ended_or_is_on_hold() {
+    let refused = kept(KeepReason::NewValueRefused);
+    let (mut machine, id) = rotation_before(Step::Retire, true);
+    attempt_all(
+        &mut machine,
+        id,
+        Step::Retire,
+        &[&failed(FailureClass::Retryable, Span(0)), &refused, &refused],
+    );
+    assert_eq!(machine.stage(id), RotationStage::Retire);
+
+    let (mut machine, id) = rotation_before(Step::Watch, true);
+    machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::Hold));
+    attempt_all(&mut machine, id, Step::Watch, &[&refused, &refused]);
+    assert_eq!(machine.stage(id), RotationStage::Drain);
+}
+
+/// What the consumer `edge` reports about the new version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Trouble {
+    InstanceFails,
+    InstanceRecovers,
+    ReplicaWorks,
+    ConsumerIsWaived,
+    BindingFails,
+    BindingRecovers,
+    BindingStalls,
+}
+
+#[test]
+fn a_failure_that_lasts_rolls_a_rotation_back_if_its_readers_have_no_fallback() {
+    use Trouble::{
+        BindingFails, BindingRecovers, BindingStalls, ConsumerIsWaived, InstanceFails, InstanceRecovers,
+        ReplicaWorks,
+    };
+    let target_is_down = failed(FailureClass::Unreachable, Span::minutes(1));
+    for trouble in [
+        InstanceFails,
+        InstanceRecovers,
+        ReplicaWorks,
+        ConsumerIsWaived,
+        BindingFails,
+        BindingRecovers,
+        BindingStalls,
+    ] {
+        for (has_store, is_target_up) in [(true, true), (true, false), (false, true)] {
+            let case = format!("{trouble:?}, store: {has_store}, target up: {is_target_up}");
+            let mut machine = with_store(OVERLAP, Span(0), Level::NEWEST, OverlapEndAction::Hold);
+            if !has_store {
+                machine.ok(credential("orders-db", alternating()));
+            }
+            let is_binding = matches!(trouble, BindingFails | BindingRecovers | BindingStalls);
+            let (instance, running) = if is_binding { ("", &[][..]) } else { ("a", &["a", "b"][..]) };
+            let mut rollout = Rollout::start_with(machine, Level::NEWEST, 0, running);
+            let (id, outcome) = (rollout.id, if is_target_up { in_use() } else { target_is_down.clone() });
+            watch_for(&mut rollout.machine, id, Span::minutes(20), &outcome);
+            rollout.fail(instance);
+            if is_binding {
+                let problem = "exited with 1".into();
+                rollout.machine.ok(ReportDelivery { problem, ..binding_report(trouble != BindingStalls) });
+            }
+            watch_for(&mut rollout.machine, id, Span::minutes(9), &outcome);
+            assert_eq!(rollout.machine.stage(id), RotationStage::Drain, "{case}");
+            let is_planned = (has_store || is_binding) && is_target_up && trouble != BindingStalls;
+            assert_eq!(rollout.halted()[0].contains("rolls the rotation back"), is_planned, "{case}");
+            match trouble {
+                InstanceRecovers => rollout.enforce(instance),
+                ReplicaWorks => {
+                    rollout.connect("b");
+                    rollout.enforce("b");
+                }
+                ConsumerIsWaived => {
+                    let (revision, reason) = (rollout.revision(), "not needed".into());
+                    rollout.machine.ok(WaiveReceipt {
+                        consumer: name("edge"),
+                        revision,
+                        reason,
+                        lasts: Span(0),
+                    });
+                    rollout.fail(instance);
+                }
+                BindingRecovers => drop(rollout.machine.ok(binding_report(false))),
+                InstanceFails | BindingFails | BindingStalls => {}
+            }
+            for _ in 0..3 {
+                running.iter().for_each(|instance| rollout.connect(instance));
+                watch_for(&mut rollout.machine, id, Span::minutes(1), &outcome);
+            }
+            let rolls_back = is_planned && matches!(trouble, InstanceFails | BindingFails);
+            assert_eq!(rollout.machine.stage(id) == RotationStage::Rollback, rolls_back, "{case}");
+            if rolls_back {
+                assert!(rollout.halted()[0].contains("The consumer reported: exited with 1"), "{case}");
+                rollout.machine.perform(id, &[Step::Rollback]);
+                assert_eq!(rollout.machine.credential().current, Some(1));
+                assert!(rollout.machine.version_state(2).is_live(), "readers may have the new version");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_failure_does_not_bring_back_an_exposed_version_or_undo_an_abort() {
+    for is_aborted in [false, true] {
+        let machine = with_store(OVERLAP, Span(0), Level::NEWEST, OverlapEndAction::Hold);
+        let mut rollout = Rollout::start_with(machine, Level::NEWEST, 0, &["a"]);
+        let id = rollout.id;
+        if is_aborted {
+            rollout.machine.ok(AbortRotation { id, reason: "a test".into() });
+            rollout.machine.perform(id, &[Step::Rollback]);
+            rollout.machine.deliver("edge");
+        } else {
+            rollout.machine.state.waive_reader_guard(id);
+        }
+        rollout.fail("a");
+        watch_for(&mut rollout.machine, id, Span::minutes(30), &in_use());
+        assert_eq!(rollout.machine.stage(id), RotationStage::Drain);
+    }
+}
+
+/// A rotation with a store, whose only instance has just failed.
+fn failing_rollout() -> Rollout {
+    let machine = with_store(Span::hours(3), Span(0), Level::NEWEST, OverlapEndAction::Hold);
+    let mut rollout = Rollout::start_with(machine, Level::NEWEST, 0, &[]);
+    rollout.fail("");
+    rollout
+}
+
+/// Records a test login every ten minutes. Returns whether the rotation has begun to roll back.
+fn rolls_back_after(rollout: &mut Rollout, tests: &[Liveness]) -> bool {
+    for found in tests {
+        rollout.machine.wait(Span::minutes(10));
+        rollout.machine.ok_by("system", check_of_second_version(*found));
+    }
+    rollout.machine.stage(rollout.id) == RotationStage::Rollback
+}
+
+#[test]
+fn a_failure_counts_only_while_the_target_is_known_to_be_up() {
+    use Liveness::{Live, Unknown};
+    let histories: [(&[Liveness], bool); 4] = [
+        (&[Live], true),
+        (&[Unknown, Unknown], false),
+        (&[Unknown, Live], false),
+        (&[Unknown, Live, Live], true),
+    ];
+    for (tests, rolls_back) in histories {
+        assert_eq!(rolls_back_after(&mut failing_rollout(), tests), rolls_back, "{tests:?}");
+    }
+
+    let mut rollout = failing_rollout();
+    rollout.machine.wait(Span::minutes(12));
+    rollout.fail("");
+    assert_eq!(rollout.machine.stage(rollout.id), RotationStage::Drain, "nothing has reached the target");
+    let (machine, id) = (&mut rollout.machine, rollout.id);
+    watch_for(machine, id, Span::minutes(10), &failed(FailureClass::Unreachable, Span::minutes(1)));
+    for stage in [RotationStage::Drain, RotationStage::Rollback] {
+        watch_for(machine, id, Span::minutes(8), &in_use());
+        assert_eq!(machine.stage(id), stage);
+    }
+}
+
+#[test]
+fn a_refusal_is_confirmed_at_once_although_the_consumers_have_time_left_to_switch() {
+    let mut rollout = failing_rollout();
+    let is_check_due = |it: &Rollout| it.machine.rotation(it.id).progress.retry.not_before <= it.machine.now;
+    assert!(!is_check_due(&rollout));
+    rollout.machine.ok_by("system", check_of_second_version(Liveness::Refused));
+    assert!(is_check_due(&rollout));
+}
+
+#[test]
+fn a_rollback_that_fails_is_not_reported_as_done() {
+    let mut rollout = failing_rollout();
+    assert!(rolls_back_after(&mut rollout, &[Liveness::Live]));
+    let irreversible = StepOutcome::Unfinished(UnfinishedStep::Irreversible);
+    rollout.machine.attempt(Job::Rotation(rollout.id), Step::Rollback, irreversible);
+    let findings = rollout.halted().concat();
+    assert!(findings.contains("could not roll") && !findings.contains("aborted the rotation"), "{findings}");
+    assert!(!rolls_back_after(&mut rollout, &[Liveness::Live; 2]));
+}
+
+#[test]
+fn a_binding_that_was_created_during_the_overlap_rolls_it_back_too() {
+    let (mut machine, id) = rotation_before(Step::Watch, false);
+    machine.ok(consumer("edge", true));
+    machine.ok(ReportDelivery { problem: "a pod crashes".into(), ..binding_report(true) });
+    assert!(rolls_back_after(&mut Rollout { machine, id }, &[Liveness::Live]));
+}
+
+#[test]
+fn one_replica_that_fails_after_all_have_switched_does_not_roll_back() {
+    let machine = with_store(OVERLAP, Span::minutes(30), Level::NEWEST, OverlapEndAction::Hold);
+    let mut rollout = Rollout::start_with(machine, Level::NEWEST, 0, &["a", "b"]);
+    rollout.enforce("a");
+    rollout.enforce("b");
+    rollout.fail("a");
+    for _ in 0..25 {
+        rollout.connect("a");
+        rollout.connect("b");
+        watch_for(&mut rollout.machine, rollout.id, Span::minutes(1), &in_use());
+    }
+    assert_eq!(rollout.machine.stage(rollout.id), RotationStage::Drain);
+    assert!(rollout.halted()[0].contains("Instance `a`"));
+}
+
+#[test]
+fn a_crash_loop_does_not_let_the_overlap_end_between_two_crashes() {
+    for (has_store, uptime, stage) in [
+        (true, Span::minutes(1), RotationStage::Rollback),
+        (false, Span::minutes(1), RotationStage::Quarantined),
+        (true, Span::minutes(11), RotationStage::Drain),
+    ] {
+        let mut machine = with_store(Span::hours(3), OVERLAP, Level::NEWEST, OverlapEndAction::Retire);
+        if !has_store {
+            machine.ok(credential("orders-db", alternating()));
+        }
+        let mut rollout = Rollout::start_with(machine, Level::NEWEST, 0, &[]);
+        for _ in 0..3 {
+            assert_eq!(rollout.machine.stage(rollout.id), RotationStage::Drain);
+            rollout.enforce("");
+            rollout.machine.wait(uptime);
+            rollout.fail("");
+        }
+        assert_eq!(rollout.machine.stage(rollout.id), stage, "{has_store}, {uptime}");
+        let stopped = findings_of(&rollout.machine, Kind::RotationQuarantined);
+        assert_eq!(stopped.iter().any(|it| it.text.contains("keeps failing")), !has_store);
+    }
+}
+
+#[test]
+fn a_failure_does_not_bring_back_a_version_that_has_leaked() {
+    let mut rollout = failing_rollout();
+    let credential = rollout.machine.credential();
+    let starts_with_old = |it: &Rollout| {
+        it.machine.state.old_version_to_start_with((&name("edge"), "b"), &credential).is_some()
+    };
+    assert!(starts_with_old(&rollout));
+    rollout.machine.ok(report(LeakSubject::Version(name("orders-db"), 1), Some(LeakAction::Alert)));
+    assert!(!starts_with_old(&rollout));
+    assert!(!rolls_back_after(&mut rollout, &[Liveness::Live; 2]));
+}
+
+#[test]
+fn an_abort_names_a_store_that_was_removed_during_the_overlap_and_gives_its_readers_time() {
+    for is_removed in [false, true] {
+        let (mut machine, id) = in_overlap_of(OVERLAP, Level::NEWEST, OverlapEndAction::Hold, true);
+        acknowledge(&mut machine, id);
+        if is_removed {
+            machine.ok(credential("orders-db", alternating()));
+        }
+        machine.ok(AbortRotation { id, reason: "a test".into() });
+        machine.perform(id, &[Step::Rollback]);
+        let findings = findings_of(&machine, Kind::StoreOutdated);
+        assert_eq!(findings.iter().any(|it| it.text.contains("`orders` in store `kv`")), is_removed);
+        acknowledge(&mut machine, id);
+        watch_for(&mut machine, id, Span(OVERLAP.0 / 2), &idle());
+        assert_eq!(machine.stage(id) == RotationStage::Drain, is_removed);
+    }
+}
+
+#[test]
+fn the_history_does_not_take_a_binding_for_replicas_without_a_name() {
+    for is_binding in [false, true] {
+        let mut rollout = Rollout::start(0, &[]);
+        rollout.machine.ok(ReportDelivery { confirms_overlap: is_binding, ..binding_report(false) });
+        rollout.enforce("");
+        let note = rollout.machine.rotation(rollout.id).history.pop().unwrap().note.describe();
+        assert_eq!(note.contains("without an instance name"), !is_binding, "{note}");
+    }
+}

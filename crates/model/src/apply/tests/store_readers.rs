@@ -1,0 +1,112 @@
+//! How long the readers of a store get to switch, and which consumers represent them.
+
+use super::{
+    machine::{consumer, name, schedule},
+    overlap_watch::{OVERLAP, acknowledge, idle, in_overlap, in_overlap_of, watch_for, with_store},
+};
+use crate::{
+    command::{AbortRotation, PutSchedule, RecordSecretRead, TriggerSchedule, WaiveReceipt},
+    level::Level,
+    process::{attempt::Step, rotation::RotationStage},
+    refusal::Code,
+    resource::schedule::OverlapEndAction,
+    time::Span,
+    timing::Timing,
+};
+
+#[test]
+fn the_next_rotation_leaves_the_readers_of_a_store_time_to_refresh_their_cache() {
+    let trigger = || TriggerSchedule { name: name("nightly") };
+    for is_aborted in [false, true] {
+        let (mut machine, id) = in_overlap_of(Span::hours(3), Level::NEWEST, OverlapEndAction::Hold, false);
+        if is_aborted {
+            machine.ok(AbortRotation { id, reason: "a test".into() });
+            machine.perform(id, &[Step::Rollback]);
+        }
+        // A run of the schedule becomes due meanwhile.
+        let timing = Timing::Every { period: Span::minutes(45), phase: Span(0) };
+        machine.ok(PutSchedule { timing, ..schedule("nightly", "orders-db") });
+        machine.refused(Code::RotationInFlight, trigger());
+        watch_for(&mut machine, id, Span::minutes(59), &idle());
+        assert_eq!(machine.stage(id), RotationStage::Drain);
+        machine.refused(Code::RotationInFlight, trigger());
+        machine.wait(Span::minutes(1));
+        // After an abort the credential still has its old value, so the run was delayed instead of skipped.
+        assert_eq!(machine.credential().rotation != Some(id), is_aborted);
+        let next = if is_aborted { machine.credential().rotation.unwrap() } else { machine.trigger() };
+        assert_eq!(machine.stage(next), RotationStage::Retire);
+    }
+    let (mut machine, _) = in_overlap(Level::FIFTH, OverlapEndAction::Hold, false);
+    machine.trigger();
+}
+
+#[test]
+fn a_consumer_that_reads_from_revolve_does_not_represent_the_readers_of_a_store() {
+    let (minimum, second) = (Span::minutes(10), Span::seconds(1));
+    for (level, reads, overlap_min, expected) in [
+        (Level::FIFTH, true, Span(0), Span(0)),
+        (Level::SIXTH, false, Span(0), Span(0)),
+        (Level::SIXTH, true, Span(0), OVERLAP),
+        (Level::SIXTH, true, minimum, minimum),
+        (Level::SIXTH, false, minimum, minimum),
+    ] {
+        let mut machine = with_store(OVERLAP, overlap_min, level, OverlapEndAction::Hold);
+        machine.ok(consumer("edge", true));
+        if reads {
+            let (credential, reader) = (name("orders-db"), Some(name("edge")));
+            machine.ok(RecordSecretRead { credential, version: 1, reader, address: String::new() });
+        }
+        let id = machine.trigger();
+        machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
+        // The readers get as long to switch back after an abort.
+        for is_aborted in [false, true] {
+            let case = format!("{level:?}, {reads}, {overlap_min}, {is_aborted}");
+            if is_aborted {
+                machine.ok(AbortRotation { id, reason: "it fails".into() });
+                machine.perform(id, &[Step::Rollback]);
+            }
+            acknowledge(&mut machine, id);
+            machine.wait(Span(expected.0.saturating_sub(second.0)));
+            assert_eq!(machine.rotation(id).is_acknowledged, expected == Span(0), "{case}");
+            assert_eq!(machine.stage(id), RotationStage::Drain, "{case}");
+        }
+        watch_for(&mut machine, id, Span::minutes(1), &idle());
+        assert_eq!(machine.stage(id), RotationStage::Retire, "{level:?}, {reads}, {overlap_min}");
+    }
+}
+
+#[test]
+fn only_a_consumer_that_acknowledges_represents_the_readers_of_a_store() {
+    for (is_aborted, is_late) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut machine = with_store(OVERLAP, Span(0), Level::NEWEST, OverlapEndAction::Hold);
+        machine.ok(consumer("edge", true));
+        let (credential, reader) = (name("orders-db"), Some(name("edge")));
+        machine.ok(RecordSecretRead { credential, version: 1, reader, address: String::new() });
+        if !is_late {
+            machine.ok(consumer("pipeline", true));
+        }
+        let id = machine.trigger();
+        machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
+        if is_aborted {
+            acknowledge(&mut machine, id);
+            machine.ok(AbortRotation { id, reason: "it fails".into() });
+            machine.perform(id, &[Step::Rollback]);
+        }
+        acknowledge(&mut machine, id);
+        if is_late {
+            machine.ok(consumer("pipeline", true));
+        } else {
+            let revision = machine.rotation(id).published_revision.unwrap();
+            machine.ok(WaiveReceipt {
+                consumer: name("pipeline"),
+                revision,
+                reason: "gone".into(),
+                lasts: Span(0),
+            });
+        }
+        watch_for(&mut machine, id, Span(OVERLAP.0 / 2), &idle());
+        assert_eq!(machine.stage(id), RotationStage::Drain, "{is_aborted}, {is_late}");
+        watch_for(&mut machine, id, OVERLAP, &idle());
+        assert_eq!(machine.stage(id), RotationStage::Retire, "{is_aborted}, {is_late}");
+    }
+}
