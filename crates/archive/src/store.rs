@@ -110,7 +110,7 @@ impl Archive {
         created.map_err(|error| self.storage_error(&error))
     }
 
-    /// Creates a file, and holds a shared lock on it until the result is dropped. Returns `None` if the storage has no locks.
+    /// Creates a file, and holds a shared lock on it until the result is dropped. Returns `None` if it got no lock.
     pub(crate) async fn lock_shared(
         &self,
         state: &State,
@@ -120,6 +120,7 @@ impl Archive {
         let Storage::Directory(root) = &self.storage else { return Ok(None) };
         let lock = |path: &Path| {
             let file = File::options().read(true).append(true).create(true).open(path)?;
+            // The backup must go on without the lock. Where locking fails, `is_locked` fails too, which prevents a takeover.
             Ok(file.try_lock_shared().is_ok().then_some(file))
         };
         write_in(root, state, (dir, name), lock).await.map_err(|error| self.storage_error(&error))
@@ -131,8 +132,8 @@ impl Archive {
         let path = root.join(name);
         run_blocking(move || is_locked(&path)).await.map_err(|error| {
             self.storage_error(&io::Error::other(format!(
-                "cannot tell whether the original cluster holds its lock on `{name}` ({error}): delete that file if all \
-                 of its nodes have stopped"
+                "failed to check whether the original cluster holds its lock on `{name}` ({error}): delete that file if \
+                 all of its nodes have stopped"
             )))
         })
     }

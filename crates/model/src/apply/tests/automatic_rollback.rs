@@ -367,6 +367,20 @@ fn a_crash_loop_does_not_let_the_overlap_end_between_two_crashes() {
 }
 
 #[test]
+fn one_failure_is_no_crash_loop_however_often_the_target_goes_down() {
+    let machine = with_store(Span::hours(3), OVERLAP, Level::NEWEST, OverlapEndAction::Hold);
+    let mut rollout = Rollout::start_with(machine, Level::NEWEST, 0, &[]);
+    rollout.enforce("");
+    rollout.fail("");
+    for found in [Liveness::Unknown, Liveness::Live].repeat(3) {
+        rollout.machine.wait(Span::minutes(1));
+        rollout.machine.ok_by("system", check_of_second_version(found));
+        rollout.fail("");
+        assert_eq!(rollout.machine.stage(rollout.id), RotationStage::Drain);
+    }
+}
+
+#[test]
 fn a_failure_does_not_bring_back_a_version_that_has_leaked() {
     let mut rollout = failing_rollout();
     let credential = rollout.machine.credential();

@@ -148,15 +148,19 @@ impl State {
         &'a self,
         rotation: &'a Rotation,
     ) -> impl Iterator<Item = FailingConsumer<'a>> {
-        let is_target_in_doubt = rotation.progress.retry.count > 0
-            || self.last_test_of(rotation).is_some_and(|(found, _)| found != Liveness::Live);
         let is_watched = rotation.stage == RotationStage::Drain && self.can_watch(rotation);
-        let consumers = (is_watched && !is_target_in_doubt).then(|| self.consumers().values());
+        let consumers = (is_watched && !self.is_target_in_doubt(rotation)).then(|| self.consumers().values());
         consumers.into_iter().flatten().filter_map(move |consumer| {
             let (since, detail) = self.failure_with_new_version(rotation, consumer)?;
             let since = since.max(rotation.watch.resumed_at.unwrap_or_default());
             Some(FailingConsumer { consumer, detail, tolerated_until: since.plus(TOLERATED_FAILURE) })
         })
+    }
+
+    /// Whether the overlap's last check, or the last test of the new version, has failed.
+    pub(super) fn is_target_in_doubt(&self, rotation: &Rotation) -> bool {
+        rotation.progress.retry.count > 0
+            || self.last_test_of(rotation).is_some_and(|(found, _)| found != Liveness::Live)
     }
 
     /// Since when a required consumer has been failing with the rotation's new version, and what it has reported.

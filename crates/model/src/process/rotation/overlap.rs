@@ -189,7 +189,7 @@ impl State {
     /// Ends the drain when all required consumers have acknowledged or the overlap has expired, unless a consumer job
     /// still needs it.
     fn check_overlap(&mut self, id: RotationId) {
-        if self.roll_back_if_failing(id) || self.track_relapses(id) {
+        if self.roll_back_if_failing(id) || self.track_repeated_failures(id) {
             return;
         }
         self.start_replica_search(id);
@@ -234,16 +234,28 @@ impl State {
             (_, _, action) => end_of_overlap(rotation, action, &missing),
         };
         let note = self.add_unknown_replicas(rotation, note);
-        let before = self.content_digest();
-        let mut rotation = rotation.clone();
-        let Ok((next, completed)) =
-            transition(rotation.stage, event, rotation.order, rotation.completed_stages)
-        else {
-            return;
-        };
+        let (rotation, before) = (rotation.clone(), self.content_digest());
         if is_timed && is_use_seen && event == RotationEvent::Drained {
             self.report_ended_in_use(&rotation);
         }
+        self.leave_overlap(rotation, event, &note, before);
+    }
+
+    /// Moves a rotation from its overlap to the stage that `event` leads to, and returns whether there is one. `before` is
+    /// the state's digest for the audit record.
+    pub(super) fn leave_overlap(
+        &mut self,
+        mut rotation: Rotation,
+        event: RotationEvent,
+        note: &Note,
+        before: [u8; 32],
+    ) -> bool {
+        let Ok((next, completed)) =
+            transition(rotation.stage, event, rotation.order, rotation.completed_stages)
+        else {
+            return false;
+        };
+        let id = rotation.id;
         self.add_history_entry(&mut rotation, note.clone());
         rotation.progress.cancel_attempt();
         (rotation.is_acknowledged, rotation.used_by) = (false, String::new());
@@ -256,6 +268,7 @@ impl State {
         };
         self.enter_rotation_stage(rotation, next);
         self.audit_system_change(before, "rotation.drain", format!("rotation/{id}"), note.frozen_text());
+        true
     }
 
     /// Whether the overlap waits for consumers that cannot get the new value before a restore is confirmed.

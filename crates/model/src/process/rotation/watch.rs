@@ -7,7 +7,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Relapses, ReplicaSearch, Rotation, RotationCause, RotationStage};
+use super::{RepeatedFailures, ReplicaSearch, Rotation, RotationCause, RotationStage};
 use crate::{
     State,
     apply::truncate_str,
@@ -41,7 +41,7 @@ pub struct OverlapWatch {
     pub early_fence: Option<u64>,
     pub replica_search: ReplicaSearch,
     #[serde(default)]
-    pub relapses: Relapses,
+    pub repeated_failures: RepeatedFailures,
 }
 
 impl Rotation {

@@ -4,14 +4,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{RotationEvent, RotationStage, automatic_rollback::TOLERATED_FAILURE, transition};
+use super::{RotationEvent, automatic_rollback::TOLERATED_FAILURE};
 use crate::{State, name::RotationId, note::note, time::Time};
 
-const MAX_RELAPSES: u32 = 3;
+const MAX_FAILURES: u32 = 3;
 
 /// The failures of consumers that had acknowledged the new version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Relapses {
+pub struct RepeatedFailures {
     /// How many have followed each other closely.
     count: u32,
     last: Time,
@@ -20,26 +20,30 @@ pub struct Relapses {
 }
 
 impl State {
-    /// Counts a new relapse. Returns whether that has ended the overlap.
-    pub(super) fn track_relapses(&mut self, id: RotationId) -> bool {
+    /// Counts a new failure. Returns whether that has ended the overlap.
+    pub(super) fn track_repeated_failures(&mut self, id: RotationId) -> bool {
         let Some(rotation) = self.rotations().get(&id).filter(|it| self.is_ordinary_overlap(it)) else {
             return false;
         };
-        let Some(revision) = rotation.published_revision else { return false };
+        // While the target may be at fault, a failure neither begins nor ends.
+        let Some(revision) = rotation.published_revision.filter(|_| !self.is_target_in_doubt(rotation))
+        else {
+            return false;
+        };
         let failing = self.failing_consumers(rotation).find(|it| it.consumer.has_settled(revision));
-        let (old, now) = (rotation.watch.relapses, self.now());
+        let (old, now) = (rotation.watch.repeated_failures, self.now());
         if failing.is_some() == old.is_open {
             return false;
         }
         let mut rotation = rotation.clone();
         let Some(failing) = failing else {
-            rotation.watch.relapses.is_open = false;
+            rotation.watch.repeated_failures.is_open = false;
             self.write_rotation(rotation);
             return false;
         };
         let count = if now.since(old.last) <= TOLERATED_FAILURE { old.count + 1 } else { 1 };
-        rotation.watch.relapses = Relapses { count, last: now, is_open: true };
-        if count < MAX_RELAPSES {
+        rotation.watch.repeated_failures = RepeatedFailures { count, last: now, is_open: true };
+        if count < MAX_FAILURES {
             self.write_rotation(rotation);
             return false;
         }
@@ -48,18 +52,8 @@ impl State {
             return self.roll_back_overlap(rotation, note);
         }
         let note = note!(FailureRecurs, failing.consumer.name, failing.short_detail());
-        let Ok((next, _)) =
-            transition(RotationStage::Drain, RotationEvent::Held, rotation.order, rotation.completed_stages)
-        else {
-            return false;
-        };
+        rotation.held_until = None;
         let before = self.content_digest();
-        self.add_history_entry(&mut rotation, note.clone());
-        rotation.progress.cancel_attempt();
-        rotation.progress.retry = rotation.progress.retry.reset();
-        (rotation.is_acknowledged, rotation.used_by, rotation.held_until) = (false, String::new(), None);
-        self.enter_rotation_stage(rotation, next);
-        self.audit_system_change(before, "rotation.drain", format!("rotation/{id}"), note.frozen_text());
-        true
+        self.leave_overlap(rotation, RotationEvent::Held, &note, before)
     }
 }
