@@ -13,11 +13,15 @@ const USER: &str = "app";
 const MIN_ROTATIONS: usize = 3;
 /// The two runs share this time. On a busy host, one after the other would exceed the time limit of a test.
 const RUN_WITHIN: Duration = Duration::from_mins(18);
+const ATTEMPTS_OF_RACING_TESTS: usize = 5;
 
 struct Driver {
     name: &'static str,
     /// pytest's arguments.
     arguments: &'static [&'static str],
+    /// The tests that race with the server, and so can fail on a busy host even without a gate. They are not compared, but
+    /// each has to pass through the gate in one of a few attempts.
+    racing: &'static [&'static str],
     /// Guards against a setup in which almost everything fails both times.
     min_passed: usize,
 }
@@ -36,12 +40,16 @@ async fn asyncpg_passes_the_same_tests_through_a_rotating_gate() {
         // It races with itself: closing its pool can cancel a connection attempt before the first byte is sent.
         "--deselect=tests/test_pool.py::TestPool::test_pool_config_persistence",
     ];
-    compare(&Driver { name: "asyncpg", arguments, min_passed: 270 }).await;
+    // It expects the server's error before it has written 4 MB, which the sockets can hold.
+    let racing = &["tests/test_execute.py::TestExecuteMany::test_executemany_server_failure_during_writes"];
+    compare(&Driver { name: "asyncpg", arguments, racing, min_passed: 270 }).await;
 }
 
 #[tokio::test]
 async fn psycopg2_passes_the_same_tests_through_a_rotating_gate() {
-    compare(&Driver { name: "psycopg2", arguments: &["tests"], min_passed: 690 }).await;
+    // They expect a notification from another session without waiting for it.
+    let racing = &["tests/test_notify.py"];
+    compare(&Driver { name: "psycopg2", arguments: &["tests"], racing, min_passed: 690 }).await;
 }
 
 mod suite_psycopg {
@@ -58,7 +66,7 @@ mod suite_psycopg {
             "--ignore=tests/pool",
             "--ignore=tests/crdb",
         ];
-        compare(&Driver { name: "psycopg", arguments, min_passed: 3000 }).await;
+        compare(&Driver { name: "psycopg", arguments, racing: &[], min_passed: 3000 }).await;
     }
 }
 
@@ -76,23 +84,50 @@ async fn compare(driver: &Driver) {
             rotations += 1;
         }
     };
+    let run_all = Box::pin(async {
+        let result = run(&env, driver, driver.arguments, gate.address("tests")).await;
+        assert_racing_tests_can_pass(&env, driver, gate.address("tests")).await;
+        result
+    });
     let run_through_gate = Box::pin(async {
         tokio::select! {
-            result = run(&env, driver, gate.address("tests")) => result,
+            result = run_all => result,
             never = rotate => never,
         }
     });
-    let ((direct, direct_output), (through_gate, output)) =
-        tokio::join!(run(&direct_env, driver, direct_env.postgres.address()), run_through_gate);
+    let ((direct, direct_output), (through_gate, output)) = tokio::join!(
+        run(&direct_env, driver, driver.arguments, direct_env.postgres.address()),
+        run_through_gate
+    );
     assert!(direct.len() >= driver.min_passed, "only {} tests pass directly:\n{direct_output}", direct.len());
 
     let counts =
         format!("{} passed directly, {} during {rotations} rotations", direct.len(), through_gate.len());
     // Unlike `println!`, this is not captured.
     writeln!(std::io::stdout().lock(), "{}: {counts}", driver.name).unwrap();
-    let differences = Vec::from_iter(direct.symmetric_difference(&through_gate));
+    let is_compared = |test: &&String| !driver.racing.iter().any(|racing| test.starts_with(racing));
+    let differences = Vec::from_iter(direct.symmetric_difference(&through_gate).filter(is_compared));
     assert!(differences.is_empty(), "{output}\nthese tests pass only one way: {differences:#?}");
     assert!(rotations >= MIN_ROTATIONS, "only {rotations} rotations:\n{}", gate.log());
+}
+
+async fn assert_racing_tests_can_pass(env: &GateEnv, driver: &Driver, gate: SocketAddr) {
+    let mut remaining = Vec::from_iter(driver.racing.iter().map(|test| (*test).to_owned()));
+    let mut attempts = 0;
+    while !remaining.is_empty() {
+        let (passed, report) =
+            run(env, driver, &Vec::from_iter(remaining.iter().map(String::as_str)), gate).await;
+        let failed = report
+            .lines()
+            .filter_map(|line| line.strip_prefix("FAILED ").or_else(|| line.strip_prefix("ERROR ")));
+        remaining = failed.filter_map(|line| line.split(' ').next()).map(str::to_owned).collect();
+        assert!(!passed.is_empty() || !remaining.is_empty(), "no test has run:\n{report}");
+        attempts += 1;
+        assert!(
+            remaining.is_empty() || attempts < ATTEMPTS_OF_RACING_TESTS,
+            "failed in every attempt:\n{report}"
+        );
+    }
 }
 
 async fn start_env() -> GateEnv {
@@ -108,7 +143,12 @@ async fn start_env() -> GateEnv {
 }
 
 /// Returns the names of the tests that passed, and pytest's report on the others.
-async fn run(env: &GateEnv, driver: &Driver, server: SocketAddr) -> (BTreeSet<String>, String) {
+async fn run(
+    env: &GateEnv,
+    driver: &Driver,
+    arguments: &[&str],
+    server: SocketAddr,
+) -> (BTreeSet<String>, String) {
     // The source tree has the driver without its compiled parts, so only its tests are put on Python's path.
     let directory = tempfile::tempdir_in(env.cluster.folder()).unwrap();
     let mut copy = Command::new("cp");
@@ -116,9 +156,7 @@ async fn run(env: &GateEnv, driver: &Driver, server: SocketAddr) -> (BTreeSet<St
     assert!(copy.status().unwrap().success());
 
     let mut command = Command::new(surroundings::drivers_python());
-    command
-        .args(["-m", "pytest", "--quiet", "--tb=native", "--show-capture=no", "-rp"])
-        .args(driver.arguments);
+    command.args(["-m", "pytest", "--quiet", "--tb=native", "--show-capture=no", "-rpfE"]).args(arguments);
     command.current_dir(directory.path()).env("PYTHONHASHSEED", "1");
     command.env("PGHOST", server.ip().to_string()).env("PGPORT", server.port().to_string());
     command.env("PGUSER", USER).env("PGPASSWORD", OLD_PASSWORD);
@@ -130,5 +168,8 @@ async fn run(env: &GateEnv, driver: &Driver, server: SocketAddr) -> (BTreeSet<St
 
     let output = pytest.stdout();
     let (passed, report): (Vec<_>, Vec<_>) = output.lines().partition(|line| line.starts_with("PASSED "));
-    (passed.into_iter().map(str::to_owned).collect(), report.join("\n"))
+    (
+        passed.into_iter().map(|line| line.trim_start_matches("PASSED ").to_owned()).collect(),
+        report.join("\n"),
+    )
 }
