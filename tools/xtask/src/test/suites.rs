@@ -14,7 +14,7 @@ pub const SLIM: &str = "slim";
 /// The tests that drive a browser.
 pub const DASHBOARD: &str = "dashboard";
 /// The suites whose tests each keep a processor busy for minutes. They run first, with one test for each processor.
-pub const HEAVY: &[&str] = &["clients", "kubernetes"];
+pub const HEAVY: &[&str] = &["clients", "kubernetes", SCALE];
 
 /// Tests that take too long for every run, or start a node with a kind that the slim build lacks, by their target and the
 /// start of their name. They are in [`FULL`].
