@@ -136,6 +136,7 @@ impl<'a> UnpackedArchive<'a> {
 }
 
 /// Whether the bytes start like a zip or tar file.
+#[inline]
 pub(crate) fn is_archive(bytes: &[u8]) -> bool {
     is_zip(bytes)
         || matches!(
@@ -220,6 +221,7 @@ pub(crate) const fn is_gzip(bytes: &[u8]) -> bool {
 }
 
 /// Whether the bytes start like an LZ4, RAR, zstd, xz, bzip2 or 7z file, a Java key store, or PKCS #12.
+#[inline]
 pub(crate) const fn is_unsupported(bytes: &[u8]) -> bool {
     matches!(
         bytes,

@@ -393,15 +393,17 @@ impl<'a> InputDecoder<'a> {
             if bytes.len() - start < MIN_RUN_BYTES {
                 break;
             }
-            for text in chunk.valid().split(|c| u8::try_from(c).is_ok_and(is_binary_byte)) {
-                if text.len() >= MIN_RUN_BYTES && self.depth < MAX_DEPTH {
-                    self.decode_nested(text, &|position| line_of(start + position))?;
+            let valid = chunk.valid();
+            if valid.len() >= MIN_RUN_BYTES && self.depth < MAX_DEPTH {
+                let mut text_start = start;
+                for text in valid.split(|c| u8::try_from(c).is_ok_and(is_binary_byte)) {
+                    if text.len() >= MIN_RUN_BYTES {
+                        self.decode_nested(text, &|position| line_of(text_start + position))?;
+                    }
+                    text_start += text.len() + 1;
                 }
-                start += text.len() + 1;
             }
-            start += chunk.invalid().len();
-            // The loop has counted a separator after the chunk's last text, which has none.
-            start -= 1;
+            start += valid.len() + chunk.invalid().len();
         }
         ControlFlow::Continue(())
     }

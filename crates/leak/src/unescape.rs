@@ -50,18 +50,22 @@ pub(crate) fn erase(mut text: SecretText) {
 
 /// The result of each decoder that changes the text.
 pub(crate) fn direct_readings(text: &str) -> Vec<SecretText> {
-    let replaced = REPLACEMENTS.iter().filter(|(from, _)| text.contains(from));
+    // One pass over the text saves a search for each kind of escape that it cannot have.
+    let mut occurs = [false; 256];
+    text.bytes().for_each(|byte| occurs[usize::from(byte)] = true);
+    let may_contain = |part: &str| part.bytes().all(|byte| occurs[usize::from(byte)]);
+    let replaced = REPLACEMENTS.iter().filter(|(from, _)| may_contain(from) && text.contains(from));
     let replaced = replaced.map(|(from, to)| Zeroizing::new(text.replace(from, to)));
     let decoded = [
-        decode_escapes(text, '\\', append_backslash_escape),
-        decode_escapes(text, '%', append_unescaped),
-        decode_escapes(text, '&', append_unescaped),
-        decode_escapes(text, '`', append_powershell_escape),
-        without_colours(text),
+        may_contain("\\").then(|| decode_escapes(text, '\\', append_backslash_escape)),
+        may_contain("%").then(|| decode_escapes(text, '%', append_unescaped)),
+        may_contain("&").then(|| decode_escapes(text, '&', append_unescaped)),
+        may_contain("`").then(|| decode_escapes(text, '`', append_powershell_escape)),
+        may_contain("\x1b").then(|| without_colours(text)),
         // UTF-16 that was appended to a file in another encoding.
-        decode_escapes(text, '\0', |_, _| Some(1)),
+        may_contain("\0").then(|| decode_escapes(text, '\0', |_, _| Some(1))),
     ];
-    decoded.into_iter().flatten().chain(replaced).chain(shell_readings(text)).collect()
+    decoded.into_iter().filter_map(Option::flatten).chain(replaced).chain(shell_readings(text)).collect()
 }
 
 /// Joins a shell's word that changes its kind of quotes in the middle. The line may start inside either kind.
@@ -147,6 +151,9 @@ pub(crate) fn quoted_printable(text: &str) -> Option<SecretText> {
 
 /// Overwrites a terminal's colour codes with spaces, so that all other bytes keep their positions.
 pub(crate) fn blank_colour_codes(text: &mut [u8]) {
+    if !text.contains(&0x1b) {
+        return;
+    }
     for start in 0..text.len() {
         if let Some(length) = colour_code_length(&text[start..]) {
             text[start..start + length].fill(b' ');
@@ -173,9 +180,12 @@ fn decode_escapes(
     let (mut decoded, mut rest) = (Zeroizing::new(Vec::with_capacity(text.len())), &text.as_bytes()[first..]);
     decoded.extend(&text.as_bytes()[..first]);
     while let Some(&byte) = rest.first() {
-        let length = if char::from(byte) == marker { append(rest, &mut decoded) } else { None };
+        let length = append(rest, &mut decoded);
         decoded.extend(length.is_none().then_some(byte));
         rest = &rest[length.unwrap_or(1)..];
+        let plain_bytes = rest.iter().take_while(|byte| char::from(**byte) != marker).count();
+        decoded.extend_from_slice(&rest[..plain_bytes]);
+        rest = &rest[plain_bytes..];
     }
     (decoded.len() < text.len()).then(|| match String::from_utf8(std::mem::take(&mut decoded)) {
         Ok(decoded) => Zeroizing::new(decoded),
