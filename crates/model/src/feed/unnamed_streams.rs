@@ -17,6 +17,8 @@
 //!   The exception is a reader that has followed the feed since before the old version was created and has acknowledged
 //!   nothing since: it only reads. A reader that is busy switching does not poll, and one whose node restarts loses its
 //!   stream, so it counts if it was seen at any time during the rotation.
+//! - That exception does not apply to a stream that lists the credential as one that it uses, as `revolve exec` does even
+//!   without `--consumer`. Such a reader is also awaited beside declared instances.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +26,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State, caps,
-    name::{ConsumerName, NodeId},
+    name::{ConsumerName, CredentialName, NodeId},
     process::rotation::Rotation,
     time::{Span, Time},
 };
@@ -57,6 +59,9 @@ pub struct UnnamedStreams {
     is_closed: bool,
     /// When an unnamed reader last appeared while there was none.
     reading_since: Option<Time>,
+    /// When an unnamed stream that uses each credential was last reported.
+    #[serde(default)]
+    used_at: BTreeMap<CredentialName, Time>,
 }
 
 /// A node has seen a poll or an open stream without an instance name.
@@ -66,6 +71,13 @@ pub struct UnnamedReader {
     pub address: String,
     /// Whether two polls from this address were waiting at once.
     pub has_concurrent_polls: bool,
+}
+
+/// A node has an open stream without an instance name that lists a credential as one that it uses.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct UnnamedUse {
+    pub consumer: ConsumerName,
+    pub credential: CredentialName,
 }
 
 /// The number of unnamed streams that one consumer has open at one node.
@@ -115,11 +127,9 @@ impl UnnamedStreams {
 
     fn needs_report(&self, node: NodeId, count: usize, now: Time) -> bool {
         let Some(own) = self.nodes.iter().find(|it| it.node == node) else { return count > 0 };
-        // Repeated reports fall due on the full minute, so that those of all consumers share a log entry.
-        let is_due = own.seen.0 / REPORT_INTERVAL.0 < now.0 / REPORT_INTERVAL.0;
         own.count != count
             || self.nodes.iter().any(|other| other.since > own.seen)
-            || (is_due && (count > 1 || self.nodes.len() > 1))
+            || (is_report_due(own.seen, now) && (count > 1 || self.nodes.len() > 1))
     }
 
     fn record(&mut self, node: NodeId, count: usize, now: Time) {
@@ -172,12 +182,26 @@ impl UnnamedReader {
             && known.several_readers_at.is_none_or(|at| now.since(at) >= REPORT_INTERVAL);
         let newest_event = state.events().get(&state.revision());
         let is_due = known.read_at.is_none_or(|at| {
-            known.is_closed
-                || at.0 / REPORT_INTERVAL.0 < now.0 / REPORT_INTERVAL.0
-                || newest_event.is_some_and(|event| event.at > at)
+            known.is_closed || is_report_due(at, now) || newest_event.is_some_and(|event| event.at > at)
         });
         state.has_restart_budget() && (may_show_several || is_due)
     }
+}
+
+impl UnnamedUse {
+    /// Whether a node has to report it.
+    #[must_use]
+    pub fn is_news(&self, state: &State, now: Time) -> bool {
+        let Some(consumer) = state.consumers().get(&self.consumer) else { return false };
+        state.has_restart_budget()
+            && state.credentials().get(&self.credential).is_some_and(|it| consumer.may_read(it))
+            && consumer.unnamed_streams.used_at.get(&self.credential).is_none_or(|at| is_report_due(*at, now))
+    }
+}
+
+/// Repeated reports fall due on the full minute, so that those of all consumers share a log entry.
+const fn is_report_due(last: Time, now: Time) -> bool {
+    last.0 / REPORT_INTERVAL.0 < now.0 / REPORT_INTERVAL.0
 }
 
 impl State {
@@ -193,22 +217,26 @@ impl State {
         };
         let old_version =
             rotation.from.and_then(|number| self.versions().get(&(rotation.credential.clone(), number)));
-        let is_unnamed_behind = |streams: &UnnamedStreams, revision: u64| {
+        let may_acknowledge = |streams: &UnnamedStreams| {
             let last_sign = streams.enforced_at.max(streams.reading_since);
-            let may_acknowledge =
-                last_sign.is_some_and(|at| old_version.is_some_and(|old| at >= old.created));
+            last_sign.is_some_and(|at| old_version.is_some_and(|old| at >= old.created))
+        };
+        let is_behind = |streams: &UnnamedStreams, revision: u64| {
             let still_reads =
                 streams.has_reader(self.now()) || streams.read_at.is_some_and(|at| at > rotation.started);
-            may_acknowledge && still_reads && streams.enforced_up_to < revision
+            still_reads && streams.enforced_up_to < revision
         };
-        // A consumer that declares several instances cannot acknowledge without a name.
         self.required_receipts(rotation)
             .filter(|(consumer, revision)| {
                 let streams = &consumer.unnamed_streams;
-                consumer.instances <= 1
-                    && !consumer.waived.contains(revision)
-                    && (has_several(streams, *revision)
-                        || (consumer.enforced.contains(*revision) && is_unnamed_behind(streams, *revision)))
+                // A consumer that declares several instances cannot acknowledge without a name.
+                let accepts_no_name = consumer.instances <= 1;
+                let is_replica = is_recent(streams.used_at.get(&rotation.credential).copied())
+                    || (accepts_no_name && may_acknowledge(streams));
+                let is_left_behind =
+                    is_replica && consumer.enforced.contains(*revision) && is_behind(streams, *revision);
+                !consumer.waived.contains(revision)
+                    && (is_left_behind || (accepts_no_name && has_several(streams, *revision)))
             })
             .map(|(consumer, _)| consumer.name.to_string())
             .collect()
@@ -261,6 +289,14 @@ impl State {
     pub(super) fn record_unnamed_reader(&mut self, reader: &UnnamedReader) {
         let now = self.now();
         self.update_consumer_progress(&reader.consumer, |it| it.unnamed_streams.record_reader(reader, now));
+    }
+
+    pub(super) fn record_unnamed_use(&mut self, used: &UnnamedUse) {
+        let Some(consumer) = self.consumers().get(&used.consumer) else { return };
+        let mut used_at = consumer.unnamed_streams.used_at.clone();
+        used_at.insert(used.credential.clone(), self.now());
+        used_at.retain(|credential, _| self.credentials().contains(credential));
+        self.update_consumer_progress(&used.consumer, |it| it.unnamed_streams.used_at = used_at);
     }
 
     pub(super) fn record_unnamed_streams(&mut self, report: &UnnamedStreamReport) {

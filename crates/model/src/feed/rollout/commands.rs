@@ -12,7 +12,7 @@ use crate::{
     feed::{
         budget::{InstanceConnection, InstanceState, InstanceStatus, SHORT_RUN, StateReport, ValueCondition},
         instance::{InstanceKey, ReportInstance, RunningInstance, check_instance_name},
-        unnamed_streams::{UnnamedReader, UnnamedStreamReport},
+        unnamed_streams::{UnnamedReader, UnnamedStreamReport, UnnamedUse},
     },
     hooks::{self, CoreEvent},
     level::Level,
@@ -44,6 +44,8 @@ pub struct ConfirmConnections {
     pub unnamed_streams: Vec<UnnamedStreamReport>,
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub unnamed_readers: Vec<UnnamedReader>,
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub unnamed_uses: Vec<UnnamedUse>,
 }
 
 /// An instance reports its state, and may ask to restart.
@@ -141,6 +143,9 @@ impl Apply for ConfirmConnections {
         for reader in &self.unnamed_readers {
             state.record_unnamed_reader(reader);
         }
+        for used in &self.unnamed_uses {
+            state.record_unnamed_use(used);
+        }
         // These come last, because a stream that has just closed is still among the readers.
         for report in &self.unnamed_streams {
             state.record_unnamed_streams(report);
@@ -148,7 +153,10 @@ impl Apply for ConfirmConnections {
         let has_lost_reader = self.connections.keys().any(|name| {
             state.consumers().get(name).is_some_and(|it| it.unnamed_streams.has_lost_reader(state.now()))
         });
-        if has_lost_reader || !self.unnamed_streams.is_empty() || !self.unnamed_readers.is_empty() {
+        let has_unnamed_news = !self.unnamed_streams.is_empty()
+            || !self.unnamed_readers.is_empty()
+            || !self.unnamed_uses.is_empty();
+        if has_lost_reader || has_unnamed_news {
             hooks::announce(state, CoreEvent::ConsumerProgressed);
         }
         Ok(CommandEffect::Changed)

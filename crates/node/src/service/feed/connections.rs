@@ -2,7 +2,7 @@
 //! adds about one log entry a minute for each node.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -10,8 +10,11 @@ use std::{
 use model::{
     State, caps,
     command::{ConfirmConnections, ReportInstance},
-    feed::{budget::InstanceConnection, unnamed_streams::UnnamedReader},
-    name::ConsumerName,
+    feed::{
+        budget::InstanceConnection,
+        unnamed_streams::{UnnamedReader, UnnamedUse},
+    },
+    name::{ConsumerName, CredentialName},
     time::{Span, Time},
 };
 use tokio::{sync::Notify, time::sleep};
@@ -42,6 +45,8 @@ struct UnnamedRequests {
     polls: usize,
     /// Whether two polls were open at once since the last round.
     had_concurrent_polls: bool,
+    /// How many of the streams list each credential as one that they use.
+    credentials: BTreeMap<CredentialName, usize>,
 }
 
 impl UnnamedRequests {
@@ -70,6 +75,7 @@ pub(super) struct UnnamedRequestGuard<'a> {
     connections: &'a InstanceConnections,
     key: UnnamedKey,
     is_poll: bool,
+    credentials: Vec<CredentialName>,
 }
 
 impl InstanceConnections {
@@ -78,14 +84,18 @@ impl InstanceConnections {
         consumer: &ConsumerName,
         address: &str,
         is_poll: bool,
+        credentials: Vec<CredentialName>,
     ) -> UnnamedRequestGuard<'_> {
         let key = (consumer.clone(), address.to_owned());
         let mut unnamed = self.lock_unnamed();
         let requests = unnamed.entry(key.clone()).or_default();
         *requests.count_mut(is_poll) += 1;
         requests.had_concurrent_polls |= requests.polls > 1;
+        for credential in &credentials {
+            *requests.credentials.entry(credential.clone()).or_default() += 1;
+        }
         drop(unnamed);
-        UnnamedRequestGuard { connections: self, key, is_poll }
+        UnnamedRequestGuard { connections: self, key, is_poll, credentials }
     }
 
     pub(super) fn track(
@@ -125,7 +135,10 @@ impl InstanceConnections {
 
     fn unnamed_confirmation(&self, consensus: &dyn Consensus) -> Option<ConfirmConnections> {
         let (mut open, mut unnamed_readers) = (BTreeMap::<ConsumerName, usize>::new(), Vec::new());
+        let mut uses = BTreeSet::new();
         self.lock_unnamed().retain(|(consumer, address), requests| {
+            let used = requests.credentials.keys().cloned();
+            uses.extend(used.map(|credential| UnnamedUse { consumer: consumer.clone(), credential }));
             *open.entry(consumer.clone()).or_default() += requests.streams;
             unnamed_readers.push(UnnamedReader {
                 consumer: consumer.clone(),
@@ -140,10 +153,13 @@ impl InstanceConnections {
         let (state, now) = (consensus.local(), consensus.now());
         let mut unnamed_streams = state.due_unnamed_stream_reports(consensus.view().node, &open, now);
         unnamed_readers.retain(|reader| reader.is_news(&state, now));
+        let mut unnamed_uses = Vec::from_iter(uses.into_iter().filter(|used| used.is_news(&state, now)));
         // The others are due again in the next round, or with their next poll.
-        unnamed_streams.truncate(MAX_PER_COMMAND / 2);
-        unnamed_readers.truncate(MAX_PER_COMMAND / 2);
-        let command = ConfirmConnections { unnamed_streams, unnamed_readers, ..Default::default() };
+        unnamed_streams.truncate(MAX_PER_COMMAND / 3);
+        unnamed_readers.truncate(MAX_PER_COMMAND / 3);
+        unnamed_uses.truncate(MAX_PER_COMMAND / 3);
+        let command =
+            ConfirmConnections { unnamed_streams, unnamed_readers, unnamed_uses, ..Default::default() };
         (command != ConfirmConnections::default()).then_some(command)
     }
 
@@ -198,6 +214,10 @@ impl Drop for UnnamedRequestGuard<'_> {
         let mut unnamed = self.connections.lock_unnamed();
         if let Some(requests) = unnamed.get_mut(&self.key) {
             *requests.count_mut(self.is_poll) -= 1;
+            for credential in &self.credentials {
+                requests.credentials.entry(credential.clone()).and_modify(|count| *count -= 1);
+            }
+            requests.credentials.retain(|_, count| *count > 0);
         }
     }
 }

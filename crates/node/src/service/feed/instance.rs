@@ -32,13 +32,14 @@ pub(super) fn instance_report<M>(request: &Request<M>, view: &FeedView) -> Optio
     let FeedView::Own(consumer) = view else { return None };
     let instance = Some(instance_name(request)).filter(|name| !name.is_empty())?;
     // Without a valid list, rotations of every credential wait for this instance, which is the safe default.
-    let credentials =
-        followed_credentials(request).filter(|names| names.len() <= caps::MAX_INSTANCE_CREDENTIALS);
-    Some(ReportInstance {
-        consumer: consumer.clone(),
-        instance,
-        credentials: credentials.unwrap_or_default(),
-    })
+    Some(ReportInstance { consumer: consumer.clone(), instance, credentials: used_credentials(request) })
+}
+
+/// Returns the credentials that a reader lists, or none if the list is invalid or too long to record.
+pub(super) fn used_credentials<M>(request: &Request<M>) -> Vec<CredentialName> {
+    followed_credentials(request)
+        .filter(|names| names.len() <= caps::MAX_INSTANCE_CREDENTIALS)
+        .unwrap_or_default()
 }
 
 /// Returns the credentials that the request's metadata lists, if the list is valid.

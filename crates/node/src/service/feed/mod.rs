@@ -109,7 +109,7 @@ impl FeedHandler {
         let _unnamed = if let (FeedView::Own(consumer), None) = (&view, &reader)
             && !request.metadata().contains_key(api::UNTRACKED)
         {
-            Some(self.context.connections.track_unnamed(consumer, &call.address, true))
+            Some(self.context.connections.track_unnamed(consumer, &call.address, true, Vec::new()))
         } else {
             None
         };
@@ -190,6 +190,7 @@ impl FeedHandler {
     ) -> Result<Response<ResponseStream<v1::WatchResponse>>, Status> {
         let (call, view) = self.authorize_reader(&request, |watch| watch).await?;
         let connect = instance::new_stream(&request, &view);
+        let credentials = instance::used_credentials(&request);
         let renews_token = request.metadata().contains_key(api::RENEW_TOKEN);
         let request = request.into_inner();
         let heartbeat = match request.heartbeat_ms {
@@ -198,7 +199,7 @@ impl FeedHandler {
         };
         stream::open_stream(call, |call, sender| async move {
             let _unnamed = if let (FeedView::Own(consumer), None) = (&view, &connect) {
-                Some(call.context.connections.track_unnamed(consumer, &call.address, false))
+                Some(call.context.connections.track_unnamed(consumer, &call.address, false, credentials))
             } else {
                 None
             };

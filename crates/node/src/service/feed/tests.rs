@@ -564,6 +564,26 @@ async fn unnamed_polls_that_wait_at_once_are_reported() {
 }
 
 #[tokio::test]
+async fn the_credentials_that_an_unnamed_stream_uses_are_reported() {
+    let node = node().upgraded();
+    let mut request = node.request("all", v1::WatchRequest::default());
+    request.metadata_mut().insert(api::INSTANCE_CREDENTIALS, "first,unknown".parse().unwrap());
+    let _stream = node.feed().watch(request).await.unwrap();
+    let reported = async {
+        loop {
+            for (_, command) in node.cluster.proposed_commands() {
+                if let Command::ConfirmConnections(confirmation) = command {
+                    return confirmation.unnamed_uses;
+                }
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let uses = tokio::time::timeout(TIMEOUT, reported).await.expect("the stream is reported");
+    assert_eq!(Vec::from_iter(uses.iter().map(|it| it.credential.as_str())), ["first"]);
+}
+
+#[tokio::test]
 async fn a_changed_subscription_ends_a_waiting_poll() {
     let node = node();
     let feed = node.feed();

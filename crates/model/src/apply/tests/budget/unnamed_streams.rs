@@ -3,7 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::{features::consumer_health::ConsumerHealth, feed::unnamed_streams::UnnamedReader, name::NodeId};
+use crate::{
+    features::consumer_health::ConsumerHealth,
+    feed::unnamed_streams::{UnnamedReader, UnnamedUse},
+    name::NodeId,
+};
 
 impl Rollout {
     /// For some seconds, each of these nodes has this many unnamed streams. Returns the number of log entries.
@@ -28,6 +32,17 @@ impl Rollout {
         if reader.is_news(&self.machine.state, self.machine.state.now()) {
             self.machine.ok(ConfirmConnections { unnamed_readers: vec![reader], ..Default::default() });
         }
+    }
+
+    /// An unnamed stream lists this credential. Returns whether that was reported.
+    fn use_without_name(&mut self, credential: &str) -> bool {
+        self.poll_without_name();
+        let used = UnnamedUse { consumer: name("edge"), credential: name(credential) };
+        let is_news = used.is_news(&self.machine.state, self.machine.state.now());
+        if is_news {
+            self.machine.ok(ConfirmConnections { unnamed_uses: vec![used], ..Default::default() });
+        }
+        is_news
     }
 
     fn acknowledge_without_name(&mut self) {
@@ -138,6 +153,35 @@ fn an_unnamed_poller_beside_a_named_replica_delays_only_its_first_rotation() {
     rollout.poll_without_name();
     rollout.enforce("a");
     assert!(rollout.is_acknowledged());
+}
+
+#[test]
+fn an_unnamed_stream_that_uses_the_credential_is_awaited_in_every_rotation() {
+    for (declared, instances) in [(0, &["a"][..]), (2, &["a", "b"][..])] {
+        for listed in ["orders-db", "another"] {
+            let mut rollout = Rollout::serving(Machine::alternating(), declared, &[]);
+            // It uses the credential during three rotations, and afterwards only reads the feed.
+            for round in 0..4 {
+                let is_used = listed == "orders-db" && round < 3;
+                let idle = |rollout: &mut Rollout| {
+                    let reports = (0..200).filter(|_| {
+                        rollout.machine.wait(Span::seconds(19));
+                        rollout.use_without_name(if round < 3 { listed } else { "another" })
+                    });
+                    assert!(reports.count() <= 68, "at most one report a minute");
+                };
+                idle(&mut rollout);
+                rollout.publish(&[]);
+                instances.iter().for_each(|instance| rollout.enforce(instance));
+                let may_acknowledge = round == 0 && declared == 0;
+                let case = format!("{declared} declared, {listed}, round {round}");
+                assert_eq!(rollout.is_acknowledged(), !is_used && !may_acknowledge, "{case}");
+                idle(&mut rollout);
+                rollout.machine.run(rollout.id);
+                assert_eq!(rollout.machine.stage(rollout.id), RotationStage::Settled, "{case}");
+            }
+        }
+    }
 }
 
 #[test]

@@ -33,7 +33,7 @@ impl Move {
             },
             feed::{
                 budget::{InstanceConnection, InstanceState as S, StateReport},
-                unnamed_streams::{UnnamedReader, UnnamedStreamReport},
+                unnamed_streams::{UnnamedReader, UnnamedStreamReport, UnnamedUse},
             },
         };
         let connection = InstanceConnection::Stream(1);
@@ -55,6 +55,10 @@ impl Move {
                     consumer: consumer.clone(),
                     address: format!("10.0.0.{}", self.b % 3),
                     has_concurrent_polls: false,
+                }],
+                unnamed_uses: vec![UnnamedUse {
+                    consumer: consumer.clone(),
+                    credential: chosen(&CREDENTIALS, self.c),
                 }],
                 connections: [(consumer, vec![(instance, connection, flag)])].into(),
             }
