@@ -373,12 +373,12 @@ note_codes! {
     ReplicasUnnamed "it is unknown whether all replicas of {consumers} have switched, because not all send an instance name: give each replica a name",
     AcknowledgedWithoutName "an acknowledgement without an instance name was taken for all replicas of {consumers}",
 
-    RefusedVersionRolledBack "The target refused the new version of `{name}` while a store or a Kubernetes Secret \
-        handed it out, so Revolve aborted the rotation. Restart the applications that have read the refused version, \
+    RefusedVersionRolledBack "The target refused the new version of `{name}` while it was handed out to readers \
+        that may have no fallback, so Revolve aborted the rotation. Restart the applications that have read the refused version, \
         and find out what changed it at the target.",
-    FailingVersionRolledBack "Consumer `{consumer}` kept failing with the new version of `{name}` while a store or a \
-        Kubernetes Secret handed it out, so Revolve aborted the rotation. Fix the cause, and rotate again. The consumer \
-        reported: {detail}",
+    FailingVersionRolledBack "Consumer `{consumer}` kept failing with the new version of `{name}` while it was handed \
+        out to readers that may have no fallback, so Revolve aborted the rotation. Fix the cause, and rotate again. The \
+        consumer reported: {detail}",
     AbortedVersionLeftInStore "`{path}` in store `{store}` may hold a version of `{name}` that was aborted and will stop \
         working. Revolve has not written the old version back, because the credential no longer lists that secret. Correct \
         it yourself, or add it to the credential's `stores` again.",

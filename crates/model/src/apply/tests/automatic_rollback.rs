@@ -1,4 +1,4 @@
-//! A store must not keep handing out a version that does not work while the previous one does.
+//! A store or a plain read must not keep handing out a version that does not work while the previous one does.
 
 use super::{
     evidence::check_of_second_version,
@@ -9,9 +9,16 @@ use super::{
     overlap_watch::{acknowledge, idle, in_overlap_of, in_use, watch_for, with_store},
 };
 use crate::{
-    command::{AbortRotation, PutCredential, PutStore, RaiseLevel, ReportDelivery, WaiveReceipt},
+    command::{
+        AbortRotation, ConfirmConnections, ConnectInstance, PutCredential, PutStore, RaiseLevel,
+        RecordSecretRead, ReportDelivery, ReportInstance, WaiveReceipt,
+    },
     features::leaks::fingerprint::LeakSubject,
-    feed::event::{ReasonCode, RevocationSubject},
+    feed::{
+        budget::InstanceConnection,
+        event::{ReasonCode, RevocationSubject},
+        unnamed_streams::UnnamedReader,
+    },
     finding::Kind,
     level::Level,
     name::RotationId,
@@ -121,6 +128,38 @@ fn the_new_version_of_a_store_or_a_binding_is_tested_during_the_overlap() {
         let refused = kept(KeepReason::NewValueRefused);
         attempt_all(&mut machine, id, Step::Watch, &[&refused, &refused]);
         assert_eq!(machine.stage(id) == RotationStage::Rollback, has_store || has_binding);
+    }
+}
+
+#[test]
+fn a_consumer_that_reads_from_revolve_gets_a_rollback_unless_all_its_instances_can_fall_back() {
+    // The program of each instance, which is 0 for a client library, and whether all of them can fall back.
+    let fleets: [(&[u32], bool); 4] = [(&[], false), (&[0], false), (&[1, 0], false), (&[1, 2], true)];
+    for (programs, can_fall_back) in fleets {
+        for flags in 0..8 {
+            let [has_read, is_required, has_unnamed_reader] = [1, 2, 4].map(|bit| flags & bit != 0);
+            let (mut machine, id) = rotation_before(Step::Watch, false);
+            machine.ok(consumer("edge", is_required));
+            if has_read {
+                let (credential, reader) = (name("orders-db"), Some(name("edge")));
+                machine.ok(RecordSecretRead { credential, version: 2, reader, address: "10.0.0.1".into() });
+            }
+            for (index, &program) in programs.iter().enumerate() {
+                let instance = index.to_string();
+                let reader = ReportInstance { consumer: name("edge"), instance, credentials: Vec::new() };
+                let connection = InstanceConnection::Stream(1);
+                machine.ok(ConnectInstance { reader, connection, program, replays_feed: true });
+            }
+            if has_unnamed_reader {
+                let address = "10.0.0.2".into();
+                let reader = UnnamedReader { consumer: name("edge"), address, has_concurrent_polls: false };
+                machine.ok(ConfirmConnections { unnamed_readers: vec![reader], ..Default::default() });
+            }
+            let refused = kept(KeepReason::NewValueRefused);
+            attempt_all(&mut machine, id, Step::Watch, &[&refused, &refused]);
+            let rolls_back = has_read && (!can_fall_back || has_unnamed_reader);
+            assert_eq!(machine.stage(id) == RotationStage::Rollback, rolls_back, "{programs:?} {flags}");
+        }
     }
 }
 

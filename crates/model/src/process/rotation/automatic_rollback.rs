@@ -1,7 +1,9 @@
-//! A store, or the Secret of a Kubernetes binding, hands out only one version, and its readers cannot fall back to another.
-//! So if the new version does not work while the old one still does, such a rotation rolls back, which writes the old
-//! version there again. This applies from feature level 6 on.
+//! A store, the Secret of a Kubernetes binding and a plain read of the API hand out only one version, and their readers
+//! cannot fall back to another. So if the new version does not work while the old one still does, such a rotation rolls
+//! back, which publishes the old version again. This applies from feature level 6 on.
 //!
+//! - Only gates, agents and `revolve exec` are known to fall back. Any other consumer that has read the credential counts
+//!   as one that cannot.
 //! - The new version is tested regularly during the overlap, because nobody else would report its refusal.
 //! - It takes two refusals in a row, because a server can refuse a valid login for a moment.
 //! - A version that the target accepts counts as faulty once a required consumer has failed with it for ten minutes, unless
@@ -23,7 +25,7 @@ use crate::{
     name::{CredentialName, RotationId},
     note::{Note, NoteCode, note},
     process::attempt::{KeepReason, Liveness, StepFailure, StepOutcome},
-    resource::consumer::Consumer,
+    resource::{consumer::Consumer, credential::Credential},
     time::{Span, Time},
 };
 
@@ -233,7 +235,22 @@ impl State {
         let is_binding =
             |it: &Consumer| it.binding_report(&credential.name).is_some() && it.may_read(credential);
         self.can_watch(rotation)
-            && (!credential.stores.is_empty() || self.consumers().values().any(is_binding))
+            && (!credential.stores.is_empty()
+                || self.has_plain_reader(credential)
+                || self.consumers().values().any(is_binding))
+    }
+
+    /// Whether a consumer that has read the credential may get its current version even during a halt.
+    fn has_plain_reader(&self, credential: &Credential) -> bool {
+        let Some(readers) = self.readers().get(&credential.name) else { return false };
+        let readers = readers.consumers.keys().filter_map(|name| self.consumers().get(name));
+        readers.filter(|it| it.may_read(credential) && !it.settings.gate).any(|consumer| {
+            let mut instances =
+                self.instances_of(&consumer.name).filter(|(_, row)| row.follows(&credential.name)).peekable();
+            instances.peek().is_none()
+                || instances.any(|(_, row)| row.status.program == 0)
+                || consumer.unnamed_streams.has_reader(self.now())
+        })
     }
 
     pub(super) fn can_return_to_old_version(&self, rotation: &Rotation) -> bool {
