@@ -217,13 +217,19 @@ impl<'a> FindingSearch<'a> {
                 "When Revolve checked {seen}, not every address served the current certificate of \
                  `{name}`. Reload the servers that still have the old one. The check found: {users}"
             )
+        } else if rotation.is_reverted() {
+            let end = self.describe_overlap_end(rotation, "that version");
+            format!(
+                "A client still uses the aborted version of `{name}`. {end} Restart that client with the \
+                 current login. When it was last seen, the target reported: {users}"
+            )
         } else {
             let new_use = match rotation.is_new_login_seen() {
                 Some(true) => ", although another application has switched to the new one",
                 Some(false) => ", and no application has been seen with the new one yet",
                 None => ", and it is not known whether any application uses the new one",
             };
-            let end = self.describe_overlap_end(rotation);
+            let end = self.describe_overlap_end(rotation, "the old login");
             format!(
                 "A client still uses the old login of `{name}`{new_use}. {end} Restart that client with \
                  the new login. When it was last seen, the target reported: {users}"
@@ -253,8 +259,8 @@ impl<'a> FindingSearch<'a> {
         })
     }
 
-    /// A sentence about what happens to an old login that stays in use.
-    fn describe_overlap_end(self, rotation: &Rotation) -> String {
+    /// A sentence about what happens to `login`, which the rotation is going to end, if it stays in use.
+    fn describe_overlap_end(self, rotation: &Rotation, login: &str) -> String {
         // A rotation that has taken over an overlap counts from its own start, and only `retire` ends its wait.
         let deadline = if rotation.stage == RotationStage::Retire {
             let is_limited = rotation.policy.on_overlap_end == OverlapEndAction::Retire;
@@ -263,24 +269,24 @@ impl<'a> FindingSearch<'a> {
             rotation.drain_until
         };
         let Some(deadline) = deadline else {
-            return "Revolve keeps the old login working.".to_owned();
+            return format!("Revolve keeps {login} working.");
         };
         let when = if deadline <= self.now { "soon".to_owned() } else { self.describe_time(deadline) };
         let is_timed = rotation.watch.is_active && self.state.is_timed_overlap(rotation);
         match self.state.overlap_end_of(rotation) {
             OverlapEndAction::Hold if is_timed => format!(
-                "Revolve keeps the old login working until it has been idle for {}.",
+                "Revolve keeps {login} working until it has been idle for {}.",
                 describe_span(self.state.quiet_period_of(rotation))
             ),
             OverlapEndAction::Hold => format!(
-                "Revolve keeps the old login working. If it is still in use {when}, Revolve asks you \
+                "Revolve keeps {login} working. If it is still in use {when}, Revolve asks you \
                  whether to disable it anyway."
             ),
             OverlapEndAction::Retire => {
-                format!("Revolve disables the old login {when}, even if it is still in use.")
+                format!("Revolve disables {login} {when}, even if it is still in use.")
             }
             OverlapEndAction::Abort => {
-                format!("Revolve rolls the rotation back {when} if the old login is still in use.")
+                format!("Revolve rolls the rotation back {when} if {login} is still in use.")
             }
         }
     }

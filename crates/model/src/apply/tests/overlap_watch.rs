@@ -224,7 +224,12 @@ fn an_abort_keeps_a_published_version_while_an_undeclared_application_uses_it() 
             machine.perform(id, &[Step::Rollback]);
             watch_for(&mut machine, id, Span::minutes(2), &in_use());
             assert!(machine.version_state(2).is_live(), "{strategy:?}, {is_required:?}");
-            assert!(findings(&machine, Kind::OldLoginUsed).contains("shop-web"));
+            let finding = findings(&machine, Kind::OldLoginUsed);
+            assert!(
+                finding.contains("shop-web") && finding.contains("uses the aborted version"),
+                "{finding}"
+            );
+            assert!(!finding.contains("old login") && !finding.contains("new login"), "{finding}");
             watch_for(&mut machine, id, Span::minutes(10), &idle());
             assert_eq!(machine.stage(id) == RotationStage::Retire, is_required == Some(true));
             watch_for(&mut machine, id, OVERLAP, &idle());
