@@ -78,7 +78,7 @@ pub enum RotationCommand {
         #[arg(long, requires = "secret_file", value_parser = non_empty())]
         principal: Option<String>,
     },
-    /// Retry a quarantined rotation: one that has stopped after a failure
+    /// Retry a stopped (quarantined) rotation, or skip a check that delays it
     Retry {
         /// Rotation id, such as rot-42, or the name of its credential
         #[arg(value_name = "ID|CREDENTIAL", value_parser = non_empty())]
