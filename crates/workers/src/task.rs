@@ -154,6 +154,8 @@ pub struct ProofContext {
     pub must_confirm_idle: bool,
     /// The old value may be kept unless the one that stays in use works wherever it does, and has the same rights.
     pub must_match_old_version: bool,
+    /// See [`model::State::must_match_new_version`].
+    pub must_match_new_version: bool,
     /// See [`model::State::fallback_user_of`].
     pub fallback_user: Option<String>,
     /// Whether an old certificate may stay while clients would refuse the new one.
@@ -216,6 +218,7 @@ impl ProofContext {
             listed_as: None,
             unclaimed_user: None,
             lost_as: None,
+            was_adopted: false,
             rights: None,
         };
         self.versions.get(&version).unwrap_or(&NONE)

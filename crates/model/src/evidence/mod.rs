@@ -90,6 +90,9 @@ pub struct VersionEvidence {
     /// replaces it.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub lost_as: Option<VersionState>,
+    /// Whether the version was adopted, although the rollback of its successor has verified it since.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub was_adopted: bool,
 }
 
 impl Version {

@@ -57,6 +57,11 @@ impl Row for Version {
 }
 
 impl Version {
+    /// For a version that was published: whether it comes from outside. A rotation verifies its own before it publishes it.
+    pub(crate) fn is_adopted(&self) -> bool {
+        self.verified.is_none() || self.evidence.as_ref().is_some_and(|it| it.was_adopted)
+    }
+
     /// Returns the places that may still accept this version because they were unreachable.
     pub fn unreachable_places(&self) -> impl Iterator<Item = &PlaceObservation> {
         self.places.iter().filter(|observation| observation.found == PlaceStatus::NotReached)

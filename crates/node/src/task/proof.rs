@@ -52,6 +52,7 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
         stores_written_ago: state.now().since(state.last_store_write(rotation)),
         must_confirm_idle,
         must_match_old_version: state.must_match_old_version(rotation),
+        must_match_new_version: state.must_match_new_version(rotation),
         fallback_user: state.fallback_user_of(rotation),
         may_install_again: state.may_install_again(rotation),
         was_installed_again: state.was_installed_again(rotation),

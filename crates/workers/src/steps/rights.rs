@@ -126,9 +126,23 @@ pub(super) async fn find_lost_rights(
     provider: &dyn Provider,
 ) -> Result<Vec<String>, Fault> {
     let Some((old, new)) = versions_to_compare(rotation) else { return Ok(Vec::new()) };
-    let lost = provider.inspector().find_lost_rights(&rotation.strategy, &old.login, &new.login).await;
+    list_lost_rights(target, &rotation.strategy, (&old.login, &new.login), provider).await.map_err(|fault| {
+        fault.with_context(
+            "the old login is kept, because its rights could not be compared with the new one's",
+        )
+    })
+}
+
+/// Lists what an application loses when it switches from one login to the other.
+async fn list_lost_rights(
+    target: &Target,
+    strategy: &Strategy,
+    (from, to): (&Login, &Login),
+    provider: &dyn Provider,
+) -> Result<Vec<String>, Fault> {
+    let lost = provider.inspector().find_lost_rights(strategy, from, to).await;
     let is_compared = match comparison_at(target) {
-        RightsComparison::OfUsers(_) => old.login.principal != new.login.principal,
+        RightsComparison::OfUsers(_) => from.principal != to.principal,
         RightsComparison::Described(_) => !target.profile().is_certificate,
         RightsComparison::Unknown | RightsComparison::OfAccount | RightsComparison::Equal => false,
     };
@@ -136,11 +150,7 @@ pub(super) async fn find_lost_rights(
     if !is_compared && lost.as_ref().is_err_and(is_unknown_call) {
         return Ok(Vec::new());
     }
-    lost.map_err(|fault| {
-        fault.with_context(
-            "the old login is kept, because its rights could not be compared with the new one's",
-        )
-    })
+    lost
 }
 
 /// The old and the new version, if a difference in their rights may keep the old one.
@@ -160,12 +170,7 @@ pub(super) async fn confirm_before_retiring(
     lost: Result<Vec<String>, Fault>,
 ) -> Result<(), (Fault, KeepReason)> {
     let Some((old, new)) = versions_to_compare(rotation) else { return Ok(()) };
-    // Independent places may not all have the new value yet, so they are compared one by one, in `lost`. The rights of a
-    // certificate are signed, and cannot change.
-    let needs_descriptions = comparison_at(&task.target).is_described()
-        && !tools.key_rules(&task.target).has_independent_places
-        && !task.target.profile().is_certificate;
-    let compared = if needs_descriptions {
+    let compared = if needs_descriptions(task, tools) {
         compare_live_rights(&task.target, &old.login, &new.login, provider).await
     } else {
         lost
@@ -184,6 +189,61 @@ pub(super) async fn confirm_before_retiring(
     };
     // Keeping a value that is already refused protects nothing.
     if survivor::is_refused(&old.login, provider).await { Ok(()) } else { Err((fault, reason)) }
+}
+
+/// Compares the rights before an automatic rollback, which must not move applications from a version that works for them
+/// to one that has lost rights during the overlap.
+pub(super) async fn confirm_before_returning(
+    task: &StepTask,
+    rotation: &RotationContext,
+    tools: &dyn StepTools,
+    provider: &dyn Provider,
+) -> Result<(), Fault> {
+    let Some(old) = rotation.current.as_ref().filter(|_| rotation.proof.must_match_new_version) else {
+        return Ok(());
+    };
+    let new = &candidate(rotation)?.login;
+    let compared = if needs_descriptions(task, tools) {
+        let described = futures::try_join!(describe(&old.login, provider), describe(new, provider));
+        let (declared, recorded) = (declared_at(&task.target)?, rotation.proof.recorded_rights.as_ref());
+        described.map(|(old, new)| match old.zip(new) {
+            Some((old, new)) => changes_of_old_value(&old, &new, recorded, &declared),
+            None => Vec::new(),
+        })
+    } else {
+        list_lost_rights(&task.target, &rotation.strategy, (new, &old.login), provider).await
+    };
+    let fault = match compared {
+        Ok(differences) if differences.is_empty() => return Ok(()),
+        Ok(differences) => Fault::permanent(format!(
+            "Revolve has not returned to version {}, because it has other rights than the new one ({}): give both the \
+             same rights, or abort the rotation yourself to return anyway",
+            old.number,
+            differences.join("; ")
+        )),
+        Err(fault) => fault.with_context("failed to compare the rights before returning to the old version"),
+    };
+    // Applications lose nothing by leaving a value that is refused.
+    if survivor::is_refused(new, provider).await { Ok(()) } else { Err(fault) }
+}
+
+/// The changes during the overlap, unless it is the new value that has changed since its rights were `recorded`.
+fn changes_of_old_value(
+    old: &KeyRights,
+    new: &KeyRights,
+    recorded: Option<&KeyRights>,
+    declared: &KeyRights,
+) -> Vec<String> {
+    let mut edits = recorded.into_iter().flat_map(|recorded| unexpected_changes(recorded, new, declared));
+    if edits.next().is_some() { Vec::new() } else { changes_during_overlap(old, new, declared) }
+}
+
+/// Whether two values are compared by their descriptions. Independent places may not all have the new value yet, so the
+/// provider compares them one by one. The rights of a certificate are signed, and cannot change.
+fn needs_descriptions(task: &StepTask, tools: &dyn StepTools) -> bool {
+    comparison_at(&task.target).is_described()
+        && !tools.key_rules(&task.target).has_independent_places
+        && !task.target.profile().is_certificate
 }
 
 /// The recorded rights cannot stand in for those of `old`, because by now they are those of `new`.
@@ -363,6 +423,27 @@ mod tests {
                 [Some(old), Some(new), declared].map(|role| describe([("role", role.into())]));
             let found = unexpected_changes(&old, &new, &declared).next().map(|(_, text)| text);
             assert_eq!(found.as_deref(), expected);
+        }
+    }
+
+    #[test]
+    fn only_a_change_of_the_old_value_stops_a_rollback() {
+        for (old, new, recorded, declared, is_stopped) in [
+            ("a", "a", Some("a"), None, false),
+            ("b", "a", Some("a"), None, true),
+            ("a", "b", Some("a"), None, false),
+            ("a", "b", Some("b"), Some("b"), false),
+            ("b", "a", None, None, true),
+        ] {
+            let rights = |role: Option<&str>| describe([("role", role.into())]);
+            let recorded = recorded.map(|role| rights(Some(role)));
+            let changes = changes_of_old_value(
+                &rights(Some(old)),
+                &rights(Some(new)),
+                recorded.as_ref(),
+                &rights(declared),
+            );
+            assert_eq!(changes.len(), usize::from(is_stopped), "{old} {new} {changes:?}");
         }
     }
 

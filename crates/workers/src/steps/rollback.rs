@@ -16,6 +16,7 @@ use super::{
     places::missed_sessions,
     proof,
     readers::STORE_TIMEOUT,
+    rights,
     rotation::{
         admin_not_disabled, bundle, candidate, disables_admin, install_request, next_user, with_store_context,
     },
@@ -67,6 +68,7 @@ pub(super) async fn rollback(
         return Ok(outcome);
     }
     crash_point!("rollback.target");
+    Box::pin(rights::confirm_before_returning(task, rotation, tools, provider)).await?;
     if !has_value {
         let notes = retire_lost_keys(rotation, &candidate.login.principal, rules, provider).await?;
         let with_notes = |text: &str| join_notes([vec![text.to_owned()], notes.clone()].concat());

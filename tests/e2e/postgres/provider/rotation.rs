@@ -140,6 +140,32 @@ async fn rollback_restores_the_old_password_and_keeps_its_sessions() {
 }
 
 #[tokio::test]
+async fn an_automatic_rollback_does_not_leave_a_working_user_for_one_with_fewer_rights() {
+    let stage = ProviderFixture::new().await;
+    let run = stage.alternating_rotation();
+    let first = stage.publish_version(&run, None, 1).await;
+    let second = stage.publish_version(&run, Some(&first), 2).await;
+    let mut rollback =
+        RotationContext { candidate: Some(second), current: Some(first), is_reverting: true, ..run };
+    let admin = stage.postgres.admin().await;
+    for (change, is_automatic, is_stopped) in [
+        ("REVOKE orders FROM app_b", true, false),
+        ("GRANT orders TO app_b; REVOKE orders FROM app_a", true, true),
+        ("", false, false),
+        ("ALTER ROLE app_b PASSWORD 'another'", true, false),
+    ] {
+        admin.batch_execute(change).await.unwrap();
+        rollback.proof.must_match_new_version = is_automatic;
+        let outcome = stage.perform(Step::Rollback, &rollback).await;
+        if is_stopped {
+            assert!(outcome.to_string().contains("has not returned to version 1"), "{outcome}");
+        } else {
+            expect_success(&outcome);
+        }
+    }
+}
+
+#[tokio::test]
 async fn no_password_reaches_the_servers_log() {
     let stage = ProviderFixture::new().await;
     let run = stage.single_user_rotation();

@@ -358,6 +358,27 @@ fn a_rollback_that_fails_is_not_reported_as_done() {
 }
 
 #[test]
+fn only_an_abort_by_a_person_returns_to_the_old_version_without_comparing_rights() {
+    let must_compare = |it: &Rollout| it.machine.state.must_match_new_version(&it.machine.rotation(it.id));
+    let machine = with_store(OVERLAP, Span(0), Level::NEWEST, OverlapEndAction::Abort);
+    let mut expired = Rollout::start_with(machine, Level::NEWEST, 0, &[]);
+    watch_for(&mut expired.machine, expired.id, Span::hours(2), &in_use());
+    let mut failing = failing_rollout();
+    assert!(rolls_back_after(&mut failing, &[Liveness::Live]));
+    for mut rollout in [expired, failing] {
+        let id = rollout.id;
+        assert!(must_compare(&rollout));
+        rollout.machine.attempt(Job::Rotation(id), Step::Rollback, failed(FailureClass::Permanent, Span(0)));
+        assert!(must_compare(&rollout));
+        assert_eq!(rollout.machine.credential().current, Some(2));
+        rollout.machine.ok(AbortRotation { id, reason: "the old rights are enough".into() });
+        assert!(!must_compare(&rollout));
+        rollout.machine.perform(id, &[Step::Rollback]);
+        assert_eq!(rollout.machine.credential().current, Some(1));
+    }
+}
+
+#[test]
 fn a_binding_that_was_created_during_the_overlap_rolls_it_back_too() {
     let (mut machine, id) = rotation_before(Step::Watch, false);
     machine.ok(consumer("edge", true));
@@ -416,6 +437,30 @@ fn one_failure_is_no_crash_loop_however_often_the_target_goes_down() {
         rollout.machine.ok_by("system", check_of_second_version(found));
         rollout.fail("");
         assert_eq!(rollout.machine.stage(rollout.id), RotationStage::Drain);
+    }
+}
+
+#[test]
+fn failures_during_short_outages_of_the_target_are_no_crash_loop() {
+    let machine = with_store(Span::hours(3), OVERLAP, Level::NEWEST, OverlapEndAction::Hold);
+    let mut rollout = Rollout::start_with(machine, Level::NEWEST, 0, &[]);
+    let id = rollout.id;
+    for _ in 0..4 {
+        rollout.enforce("");
+        rollout.machine.wait(Span::seconds(20));
+        rollout.fail("");
+        let machine = &mut rollout.machine;
+        assert_eq!(machine.stage(id), RotationStage::Drain);
+        assert!(
+            machine.rotation(id).progress.retry.not_before <= machine.now,
+            "the target is checked at once"
+        );
+        attempt_all(
+            machine,
+            id,
+            Step::Watch,
+            &[&failed(FailureClass::Unreachable, Span::seconds(20)), &in_use()],
+        );
     }
 }
 

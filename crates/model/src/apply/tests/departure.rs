@@ -4,15 +4,15 @@ use super::{
     Machine,
     access::token,
     findings::{finding_objects, findings_of},
-    machine::{adopt, alternating, credential, schedule, sealed, single, target},
+    machine::{adopt, alternating, credential, overlapping, schedule, sealed, single, target},
     name,
 };
 use crate::{
     access::{scope::ChangeScope, token::Role},
     command::{
-        CloseFinding, ConfirmRestore, IssueToken, PauseSchedule, PutCredential, PutStore, PutTarget,
-        RaiseLevel, RecordDeparture, RecordSecretRead, ReleaseCredential, RemoveStore, RemoveTarget,
-        ResumeSchedule,
+        AbortRotation, CloseFinding, ConfirmRestore, IssueToken, PauseSchedule, PutCredential, PutStore,
+        PutTarget, RaiseLevel, RecordDeparture, RecordSecretRead, ReleaseCredential, RemoveStore,
+        RemoveTarget, ResumeSchedule,
     },
     finding::Kind,
     level::Level,
@@ -78,6 +78,31 @@ fn a_departure_rotates_both_alternating_users() {
     }
     assert_eq!(machine.credential().current, Some(2));
     assert_eq!(finding_objects(&machine, Kind::SecretExposed), [""; 0]);
+}
+
+#[test]
+fn an_aborted_rotation_does_not_change_what_an_owner_knows() {
+    for (strategy, is_adopted) in [(alternating(), false), (alternating(), true), (overlapping(), true)] {
+        let mut machine = Machine::with_target();
+        machine.ok(RaiseLevel { to: Level::NEWEST });
+        let adopt = is_adopted.then(|| adopt(&strategy));
+        machine.ok(PutCredential { adopt, ..credential("orders-db", strategy.clone()) });
+        machine.ok(schedule("nightly", "orders-db"));
+        if !is_adopted {
+            let first = machine.trigger();
+            machine.run(first);
+        }
+        let id = machine.trigger();
+        machine.run(id);
+        machine.ok(AbortRotation { id, reason: "a test".into() });
+        machine.perform(id, &[Step::Rollback]);
+        leave(&mut machine, "payments");
+        assert_eq!(
+            finding_objects(&machine, Kind::SecretExposed).len(),
+            usize::from(is_adopted),
+            "{strategy:?}"
+        );
+    }
 }
 
 #[test]

@@ -351,10 +351,8 @@ impl State {
         reader.or_else(|| {
             let owner =
                 self.departures().get(&self.identities().get(&credential.identity)?.owner.to_lowercase())?;
-            // A rotation verifies a version before it activates it, so an unverified live one was adopted.
             let is_adopted = self.versions_of(&credential.name).any(|version| {
-                version.verified.is_none()
-                    && matches!(version.state, VersionState::Active | VersionState::Tainted)
+                version.is_adopted() && matches!(version.state, VersionState::Active | VersionState::Tainted)
             });
             let was_never_rotated = self
                 .versions_of(&credential.name)
@@ -381,9 +379,14 @@ impl State {
 
     /// Whether one of two alternating users still has its password from before Revolve managed it.
     fn has_unrotated_user(&self, credential: &Credential) -> bool {
+        // A version that was verified has replaced its user's password, even if its rotation was then aborted.
+        let was_installed = |version: &Version| {
+            Some(version.number) <= credential.current
+                || (self.level() >= Level::SIXTH && version.verified.is_some())
+        };
         let was_rotated = |user: &str| {
             self.versions_of(&credential.name)
-                .any(|version| version.principal == user && Some(version.number) <= credential.current)
+                .any(|version| version.principal == user && was_installed(version))
         };
         matches!(credential.strategy.usernames()[..], [one, other] if was_rotated(one) != was_rotated(other))
     }

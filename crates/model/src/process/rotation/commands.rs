@@ -54,6 +54,13 @@ impl Apply for AbortRotation {
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         let mut rotation = state.open_rotation(self.id)?;
+        // This makes an automatic rollback a person's, which does not compare the rights.
+        if state.must_match_new_version(&rotation) {
+            rotation.progress.retry.not_before = rotation.progress.retry.not_before.min(state.now());
+            state.add_history_entry(&mut rotation, note!(AbortRequested, self.reason));
+            state.write_rotation(rotation);
+            return Ok(CommandEffect::Changed);
+        }
         if rotation.stage == RotationStage::Rollback || rotation.is_reverted() {
             return Ok(CommandEffect::Unchanged);
         }

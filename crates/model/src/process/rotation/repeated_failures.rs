@@ -1,6 +1,8 @@
 //! An application in a crash loop acknowledges after each start, so the overlap could end between two of its failures. From
 //! feature level 6 on, the third such failure in quick succession therefore rolls the rotation back, if the module
 //! `automatic_rollback` applies to it. Otherwise it stops the rotation, which keeps the old version.
+//!
+//! An outage of the target starts the count again. To notice a short one, the target is checked at each failure.
 
 use serde::{Deserialize, Serialize};
 
@@ -41,9 +43,11 @@ impl State {
             self.write_rotation(rotation);
             return false;
         };
-        let count = if now.since(old.last) <= TOLERATED_FAILURE { old.count + 1 } else { 1 };
+        let had_outage = rotation.watch.resumed_at > Some(old.last);
+        let count = if now.since(old.last) <= TOLERATED_FAILURE && !had_outage { old.count + 1 } else { 1 };
         rotation.watch.repeated_failures = RepeatedFailures { count, last: now, is_open: true };
         if count < MAX_FAILURES {
+            rotation.progress.retry.not_before = rotation.progress.retry.not_before.min(now);
             self.write_rotation(rotation);
             return false;
         }

@@ -170,7 +170,11 @@ impl State {
         let (Some(previous), Some(aborted)) = (rotation.from, rotation.to) else { return };
         let now = self.now();
         self.update_versions(rotation, Some(aborted), |version| version.state = VersionState::Tainted);
+        let records_adoption = self.level() >= Level::SIXTH;
         self.update_versions(rotation, Some(previous), |version| {
+            if records_adoption && version.is_adopted() {
+                version.evidence_mut().was_adopted = true;
+            }
             version.state = VersionState::Active;
             version.verified = Some(now);
         });

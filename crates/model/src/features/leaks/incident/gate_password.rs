@@ -85,7 +85,7 @@ impl State {
                 && password.lookup.is_none()
                 && password.secret_status().0 == SecretStatus::Works
         };
-        let is_adopted = version.verified.is_none();
+        let is_adopted = version.is_adopted();
         if is_adopted { self.passwords_of_gates().find(is_unknown).map(|(gate, _)| gate) } else { None }
     }
 
