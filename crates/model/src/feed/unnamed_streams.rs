@@ -114,6 +114,12 @@ impl UnnamedStreams {
         self.read_at.is_some() && !self.has_reader(now)
     }
 
+    /// Forgets the readers, but not what they have acknowledged.
+    pub(super) fn forget_readers(&mut self) {
+        *self =
+            Self { enforced_up_to: self.enforced_up_to, enforced_at: self.enforced_at, ..Self::default() };
+    }
+
     /// How long two of the open streams are known to have been open together.
     fn time_together(&self, now: Time) -> Option<Span> {
         let recent = || self.nodes.iter().filter(move |it| it.is_recent(now));

@@ -230,7 +230,7 @@ impl<'a> FindingSearch<'a> {
             )
         } else if awaits_applications {
             (
-                "Check that its applications have switched to the new value.".to_owned(),
+                "Check that its applications have switched to the current value.".to_owned(),
                 format!("run `revolve rotation retry {id}` once the applications have switched"),
             )
         } else {

@@ -370,7 +370,7 @@ note_codes! {
 
     // These follow the note with which an overlap ends.
     InstancesLost "it is unknown whether these disconnected instances have switched: {instances}",
-    ReplicasUnnamed "it is unknown whether all replicas of {consumers} have switched, because not all send an instance name: give each replica a name",
+    ReplicasUnnamed "it is unknown whether all replicas of {consumers} have switched, because not all send an instance name: give each replica a name, and `revolve exec` the flag `--consumer`",
     AcknowledgedWithoutName "an acknowledgement without an instance name was taken for all replicas of {consumers}",
 
     RefusedVersionRolledBack "The target refused the new version of `{name}` while it was handed out to readers \

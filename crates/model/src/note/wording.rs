@@ -105,8 +105,8 @@ pub(super) const WORDING: &[(NoteCode, &str)] = &[
     ),
     (
         NoteCode::EndedInUse,
-        "The overlap of `{name}` ended while a client still used the old login. That client may be locked \
-         out, so restart it with the new login. The target reported: {users}",
+        "The overlap of `{name}` ended while a client still used the login that was being replaced. That client \
+         may be locked out, so restart it with the current login. The target reported: {users}",
     ),
     (
         NoteCode::CredentialShared,

@@ -299,7 +299,8 @@ impl Apply for ForgetInstances {
         );
         let gone =
             Vec::from_iter(known.into_iter().filter(|it| !is_connected(it)).map(|it| (it.to_owned(), true)));
-        if gone.is_empty() {
+        let has_lost_reader = consumer.unnamed_streams.has_lost_reader(state.now());
+        if gone.is_empty() && !has_lost_reader {
             let message = format!(
                 "all known instances of consumer `{name}` are connected, or were within the last {}: if one was \
                  killed, try again after that time; if the consumer declares too many, lower its `instances`",
@@ -313,8 +314,14 @@ impl Apply for ForgetInstances {
             for (instance, _) in &gone {
                 consumer.lost_instances.remove(instance);
             }
+            if has_lost_reader {
+                consumer.unnamed_streams.forget_readers();
+            }
         });
         state.release_instances(name, &gone);
+        if has_lost_reader {
+            hooks::announce(state, CoreEvent::ConsumerProgressed);
+        }
         Ok(CommandEffect::Changed)
     }
 }

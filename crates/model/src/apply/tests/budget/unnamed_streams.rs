@@ -197,6 +197,8 @@ fn an_unnamed_stream_that_closes_during_the_rotation_is_still_awaited() {
         rollout.enforce("a");
         rollout.keep_streams(&[(1, 0)], 200);
         assert_eq!(rollout.is_acknowledged(), closes_before);
+        rollout.machine.ok(forget());
+        assert!(rollout.is_acknowledged(), "an operator has confirmed that it is gone");
     }
 }
 
