@@ -226,7 +226,7 @@ fn overlap_wait(code: WaitCode, text: &str, facts: &StateFacts<'_>) -> v1::Rotat
     if !names.is_empty() {
         let consumers = names.join(", ");
         parts.push(format!(
-            "(not all replicas of {consumers} send an instance name: give each replica a name)"
+            "(not all replicas of {consumers} send an instance name: give each replica a name, and `exec` the flag `--consumer`)"
         ));
     }
     v1::RotationWait { names, instances, ..new_wait(code, &parts.join(" ")) }

@@ -445,6 +445,8 @@ fn failures_during_short_outages_of_the_target_are_no_crash_loop() {
     let machine = with_store(Span::hours(3), OVERLAP, Level::NEWEST, OverlapEndAction::Hold);
     let mut rollout = Rollout::start_with(machine, Level::NEWEST, 0, &[]);
     let id = rollout.id;
+    watch_for(&mut rollout.machine, id, Span::minutes(10), &in_use());
+    watch_for(&mut rollout.machine, id, Span::minutes(10), &idle());
     for _ in 0..4 {
         rollout.enforce("");
         rollout.machine.wait(Span::seconds(20));
@@ -459,7 +461,7 @@ fn failures_during_short_outages_of_the_target_are_no_crash_loop() {
             machine,
             id,
             Step::Watch,
-            &[&failed(FailureClass::Unreachable, Span::seconds(20)), &in_use()],
+            &[&failed(FailureClass::Unreachable, Span::seconds(20)), &idle()],
         );
     }
 }

@@ -56,7 +56,7 @@ impl Apply for AbortRotation {
         let mut rotation = state.open_rotation(self.id)?;
         // This makes an automatic rollback a person's, which does not compare the rights.
         if state.must_match_new_version(&rotation) {
-            rotation.progress.retry.not_before = rotation.progress.retry.not_before.min(state.now());
+            rotation.progress.retry = rotation.progress.retry.reset();
             state.add_history_entry(&mut rotation, note!(AbortRequested, self.reason));
             state.write_rotation(rotation);
             return Ok(CommandEffect::Changed);

@@ -40,6 +40,9 @@ impl State {
         if (rotation.is_seen_in_use() || has_no_quiet_period) && rotation.progress.retry.count > 0 {
             rotation.watch.resumed_at = Some(self.now());
         }
+        if rotation.progress.retry.count > 0 {
+            rotation.watch.repeated_failures.restart_count();
+        }
         // A retirement waits only for the users that its latest attempt has found.
         if rotation.stage == RotationStage::Retire && self.level() >= Level::SIXTH {
             rotation.used_by.clear();

@@ -21,6 +21,13 @@ pub struct RepeatedFailures {
     is_open: bool,
 }
 
+impl RepeatedFailures {
+    /// Must be called after a check of the target has failed.
+    pub(super) const fn restart_count(&mut self) {
+        self.count = 0;
+    }
+}
+
 impl State {
     /// Counts a new failure. Returns whether that has ended the overlap.
     pub(super) fn track_repeated_failures(&mut self, id: RotationId) -> bool {
@@ -43,8 +50,7 @@ impl State {
             self.write_rotation(rotation);
             return false;
         };
-        let had_outage = rotation.watch.resumed_at > Some(old.last);
-        let count = if now.since(old.last) <= TOLERATED_FAILURE && !had_outage { old.count + 1 } else { 1 };
+        let count = if now.since(old.last) <= TOLERATED_FAILURE { old.count + 1 } else { 1 };
         rotation.watch.repeated_failures = RepeatedFailures { count, last: now, is_open: true };
         if count < MAX_FAILURES {
             rotation.progress.retry.not_before = rotation.progress.retry.not_before.min(now);
