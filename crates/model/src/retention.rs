@@ -160,8 +160,17 @@ impl State {
                 && !withdrawals.contains(&revocation.id)
                 && !self.is_revocation_in_use(revocation)
                 && self.is_acked(revocation)
+                && !self.has_trusted_key(revocation)
         });
         prunable.map(|(_, revocation)| revocation.id).take(caps::MAX_PRUNED_ROWS).collect()
+    }
+
+    fn has_trusted_key(&self, revocation: &Revocation) -> bool {
+        self.level() >= Level::SIXTH
+            && self
+                .versions_ended_by(revocation)
+                .into_iter()
+                .any(|it| self.verifiers_trusting(it).next().is_some())
     }
 
     fn is_revocation_in_use(&self, revocation: &Revocation) -> bool {

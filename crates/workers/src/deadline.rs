@@ -21,6 +21,14 @@ pub(crate) async fn respond_within<T>(within: Duration, work: impl Future<Output
     outcome.map_err(|_| Fault::unreachable(format!("no response within {} ms", within.as_millis())))
 }
 
+/// Like [`respond_within`], with half of the time that the current step has left.
+pub(crate) async fn within_half_of_step<T>(work: impl Future<Output = T>) -> Result<T, Fault> {
+    match current() {
+        Some(deadline) => respond_within(deadline.saturating_duration_since(Instant::now()) / 2, work).await,
+        None => Ok(work.await),
+    }
+}
+
 /// Gives up optional work after `within`. The simulation has no Tokio runtime, and limits only the whole step.
 pub(crate) async fn at_most<T>(within: Duration, work: impl Future<Output = T>) -> Option<T> {
     if tokio::runtime::Handle::try_current().is_ok() {

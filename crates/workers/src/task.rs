@@ -219,6 +219,7 @@ impl ProofContext {
             unclaimed_user: None,
             lost_as: None,
             was_adopted: false,
+            was_exposed: false,
             rights: None,
         };
         self.versions.get(&version).unwrap_or(&NONE)

@@ -171,3 +171,20 @@ async fn an_abort_waits_until_the_old_user_gets_a_session() {
     admin.batch_execute("ALTER ROLE app_a CONNECTION LIMIT -1").await.unwrap();
     eventually("the old version", WITHIN, async || stage.secret().await.version == 1).await;
 }
+
+#[tokio::test]
+async fn an_abort_returns_to_a_user_with_fewer_rights_only_when_it_is_repeated() {
+    let policy = v1::RotationPolicy { overlap_max_ms: 3_600_000, ..v1::RotationPolicy::default() };
+    let stage = Stage::start(Setup::default(), &alternating_users(), policy).await;
+    let id = stage.trigger().await;
+    stage.wait_for_rotation_stage(&id, "drain").await;
+    let migration = "CREATE TABLE invoices (id int); GRANT SELECT ON invoices TO app_b";
+    stage.postgres.admin().await.batch_execute(migration).await.unwrap();
+
+    let abort = || stage.cluster.cli(["rotation", "abort", &id, "--reason", "test", "--yes"]);
+    assert!(abort().status.success());
+    stage.wait_for_rotation_state(&id, "the cause", |it| it.failure.contains("to return anyway")).await;
+    assert_eq!(stage.secret().await.version, 2);
+    assert!(abort().status.success());
+    eventually("the old version", WITHIN, async || stage.secret().await.version == 1).await;
+}

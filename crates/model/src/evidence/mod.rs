@@ -93,6 +93,9 @@ pub struct VersionEvidence {
     /// Whether the version was adopted, although the rollback of its successor has verified it since.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub was_adopted: bool,
+    /// Whether a rotation has ended the version because of a leak or a departure.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub was_exposed: bool,
 }
 
 impl Version {

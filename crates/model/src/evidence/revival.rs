@@ -198,7 +198,8 @@ impl State {
         let mut revisions = self.revocations().values().flat_map(|revocation| &revocation.revisions);
         let mut rotations =
             self.index.ended_rotations_of(&version.credential).filter_map(|id| self.rotations().get(&id));
-        revisions.any(|at| Some(*at) == version.revoked_revision)
+        version.evidence.as_ref().is_some_and(|it| it.was_exposed)
+            || revisions.any(|at| Some(*at) == version.revoked_revision)
             || rotations.any(|it| it.replaces_exposed_value() && it.retiring.contains(&version.number))
     }
 

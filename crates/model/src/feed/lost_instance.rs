@@ -66,6 +66,9 @@ impl State {
         consumer: &'a Consumer,
         version: &Version,
     ) -> Vec<&'a str> {
+        if consumer.lost_instances.is_empty() {
+            return Vec::new();
+        }
         let Some(revision) = self.revocation_revision_of(version) else { return Vec::new() };
         let mut names = Vec::new();
         for (name, lost) in &consumer.lost_instances {
@@ -96,10 +99,9 @@ impl State {
         row.is_some_and(RunningInstance::is_running)
     }
 
-    /// The event with which a revocation has ended a version, while the feed retains it.
+    /// The event with which a revocation has ended a version.
     fn revocation_revision_of(&self, version: &Version) -> Option<u64> {
-        let event = self.events().get(&version.revoked_revision?)?;
-        event.revocation.is_some().then_some(event.revision)
+        version.revoked_revision.filter(|revision| self.revocation_at(*revision).is_some())
     }
 
     /// The events for which it matters whether a lost instance of this consumer has enforced them.

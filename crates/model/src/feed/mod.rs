@@ -8,6 +8,7 @@ pub mod event;
 pub mod failure;
 pub mod instance;
 pub mod lost_instance;
+mod pruned;
 pub mod ranges;
 pub mod receipt;
 mod record;

@@ -1,5 +1,7 @@
 //! The revisions that a consumer has acknowledged.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 /// A set of revisions: all up to `upto`, plus sorted, disjoint, inclusive ranges above it.
@@ -49,6 +51,17 @@ impl RevisionSet {
         // Treat every revision as required, so that the cursor skips no gap.
         self.advance_cursor(|next, _| Some(next));
         true
+    }
+
+    /// Adds the gaps between two ranges that end at or before `last` and contain none of the `required` revisions.
+    pub(crate) fn close_gaps(&mut self, last: u64, required: &BTreeSet<u64>) {
+        self.above.dedup_by(|next, previous| {
+            let is_closed = next.0 <= last + 1 && required.range(previous.1 + 1..next.0).next().is_none();
+            if is_closed {
+                previous.1 = next.1;
+            }
+            is_closed
+        });
     }
 
     /// Advances the cursor over acknowledged revisions, and over gaps that contain no event for this consumer.

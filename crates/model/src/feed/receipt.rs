@@ -192,6 +192,7 @@ impl State {
                 self.write_with_timer(Timer::Event(old), |state| state.feed.events.remove(&old))
             {
                 self.require_snapshots_for_pruned(&event);
+                self.record_missed_revocation(&event);
             }
         }
         self.repeat_hold_after(revision, ack_within);
@@ -360,6 +361,7 @@ impl State {
                 Receipt::Received | Receipt::Undelivered { .. } | Receipt::Gone { .. } => {}
                 Receipt::Enforced if !self.is_only_instance(&consumer, instance) => {
                     let awaited = announced.iter().map(|(revision, ..)| *revision);
+                    let awaited = awaited.chain(consumer.missed_revocations.clone());
                     let awaited_in_range = awaited.filter(|revision| (first..=last).contains(revision));
                     let retained = self.events().range(first..=last).map(|(revision, _)| *revision);
                     consumer.record_instance_enforced(instance, first, last);
@@ -437,11 +439,16 @@ impl State {
             let awaited = announced.iter().filter(|(revision, credential, target)| {
                 (from..to).contains(revision) && original.subscription.covers_credential(credential, target)
             });
-            awaited.map(|(revision, ..)| *revision).chain(retained).min()
+            let missed = original.missed_revocations.range(from..to).next().copied();
+            awaited.map(|(revision, ..)| *revision).chain(retained).chain(missed).min()
         };
         consumer.received.advance_cursor(first_required);
         consumer.enforced.advance_cursor(first_required);
         consumer.prune_instance_receipts();
+        let awaited = announced
+            .iter()
+            .filter(|(_, name, target)| original.subscription.covers_credential(name, target));
+        self.compact_receipts(consumer, awaited.map(|(revision, ..)| *revision));
         consumer.waived = consumer.waived.split_off(&(consumer.enforced.cursor() + 1));
     }
 

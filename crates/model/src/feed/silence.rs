@@ -117,6 +117,7 @@ impl Apply for WaiveReceipt {
             state
                 .outstanding_events(consumer)
                 .map(|event| event.revision)
+                .chain(consumer.missed_revocations.iter().copied().filter(|it| !consumer.has_settled(*it)))
                 .chain(temporary.copied())
                 .chain(unswitched)
                 .collect()
@@ -165,6 +166,9 @@ impl State {
     }
 
     fn check_event_is_for_consumer(&self, consumer: &Consumer, revision: u64) -> Result<(), Refusal> {
+        if consumer.missed_revocations.contains(&revision) {
+            return Ok(());
+        }
         let Some(event) = self.events().get(&revision) else {
             return refuse(
                 Code::UnknownRevision,

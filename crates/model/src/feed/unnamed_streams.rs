@@ -114,6 +114,11 @@ impl UnnamedStreams {
         self.read_at.is_some() && !self.has_reader(now)
     }
 
+    /// Whether the readers have been silent for so long that a slow or reconnecting one would have been seen.
+    pub(super) fn may_forget_readers(&self, now: Time) -> bool {
+        self.read_at.is_some_and(|at| now.since(at) >= caps::INSTANCE_TTL)
+    }
+
     /// Forgets the readers, but not what they have acknowledged.
     pub(super) fn forget_readers(&mut self) {
         *self =

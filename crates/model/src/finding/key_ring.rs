@@ -2,7 +2,6 @@
 
 use super::{Finding, Kind, derive::FindingSearch, wording::list_named};
 use crate::{
-    feed::event::{EventKind, EventSubject},
     process::rotation::{Rotation, RotationStage},
     resource::consumer::Consumer,
 };
@@ -59,16 +58,11 @@ impl<'a> FindingSearch<'a> {
     }
 
     pub(super) fn revoked_keys_trusted(self) -> impl Iterator<Item = Finding> + 'a {
-        let revisions = self.state.revocations().values().flat_map(|revocation| {
-            let events = revocation.revisions.iter().filter_map(|revision| self.state.events().get(revision));
-            events.filter(|event| {
-                event.kind == EventKind::CredentialRevoked && event.revocation == Some(revocation.id)
-            })
+        let revoked = self.state.revocations().values().flat_map(move |revocation| {
+            self.state.versions_ended_by(revocation).into_iter().map(move |version| (version, revocation.at))
         });
-        revisions.filter_map(move |event| {
-            let EventSubject::Version { credential, version: number } = &event.about else { return None };
-            let version = self.state.versions().get(&(credential.clone(), *number));
-            let version = version.filter(|version| version.revoked_revision == Some(event.revision))?;
+        revoked.filter_map(move |(version, since)| {
+            let (credential, number) = (&version.credential, version.number);
             let verifiers: Vec<&Consumer> = self.state.verifiers_trusting(version).collect();
             let next_step = format!("revolve consumer get {}", verifiers.first()?.name);
             let mut text = format!(
@@ -87,7 +81,7 @@ impl<'a> FindingSearch<'a> {
             }
             let owners = verifiers.iter().map(|consumer| consumer.owner.clone());
             let object = format!("credential/{credential}/trusted/{number}");
-            let finding = Finding::new(Kind::RevokedKeyTrusted, object, event.at, text, next_step)
+            let finding = Finding::new(Kind::RevokedKeyTrusted, object, since, text, next_step)
                 .with_owners(owners.chain([self.selected_owner_of(credential)?]));
             Some(Finding { is_about_revocation: true, ..finding })
         })

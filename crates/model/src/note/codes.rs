@@ -373,17 +373,17 @@ note_codes! {
     ReplicasUnnamed "it is unknown whether all replicas of {consumers} have switched, because not all send an instance name: give each replica a name, and `revolve exec` the flag `--consumer`",
     AcknowledgedWithoutName "an acknowledgement without an instance name was taken for all replicas of {consumers}",
 
-    RefusedVersionRolledBack "The target refused the new version of `{name}` while it was handed out to readers \
-        that may have no fallback, so Revolve aborted the rotation. Restart the applications that have read the refused version, \
+    RefusedVersionRolledBack "The target refused the new version of `{name}` while applications could get only \
+        that version, so Revolve started a rollback. Once that is done, restart those that have read the refused version, \
         and find out what changed it at the target.",
-    FailingVersionRolledBack "Consumer `{consumer}` kept failing with the new version of `{name}` while it was handed \
-        out to readers that may have no fallback, so Revolve aborted the rotation. Fix the cause, and rotate again. The \
+    FailingVersionRolledBack "Consumer `{consumer}` kept failing with the new version of `{name}` while applications \
+        could get only that version, so Revolve started a rollback. Fix the cause, and rotate again. The \
         consumer reported: {detail}",
     AbortedVersionLeftInStore "`{path}` in store `{store}` may hold a version of `{name}` that was aborted and will stop \
         working. Revolve has not written the old version back, because the credential no longer lists that secret. Correct \
         it yourself, or add it to the credential's `stores` again.",
     AutomaticRollbackFailed "The new version of `{name}` does not work for its applications, and Revolve could not roll {id} \
-        back, because the old version no longer works either. Stores and Kubernetes Secrets keep the new version. Find out \
+        back, because the old version no longer works either. The new version stays current. Find out \
         what changed the old login at the target. `revolve rotation get` shows what has failed.",
     FailureRecurs "the old login is kept, because consumer `{consumer}` keeps failing after it has started with the new \
         version: {detail}",

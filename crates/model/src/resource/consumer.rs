@@ -111,6 +111,9 @@ pub struct Consumer {
     /// What is known of its replicas that send no instance name.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub(crate) unnamed_streams: UnnamedStreams,
+    /// The events of revocations that were pruned before it enforced them. Bounded.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub(crate) missed_revocations: BTreeSet<u64>,
 }
 
 impl Row for Consumer {
@@ -272,6 +275,7 @@ impl PutConsumer {
             widened_at: 0,
             lost_instances: BTreeMap::new(),
             unnamed_streams: UnnamedStreams::default(),
+            missed_revocations: BTreeSet::new(),
         }
     }
 

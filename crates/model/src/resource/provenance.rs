@@ -268,12 +268,12 @@ impl State {
         })
     }
 
-    /// Whether every published value that still works is from a rotation since then. An adopted value is never verified.
+    /// Whether every published value that still works is from a rotation since then.
     fn is_rotated_since(&self, credential: &Credential, since: Time) -> bool {
         let Some(current) = credential.current else { return false };
         self.versions_of(&credential.name)
             .filter(|version| version.state.is_live() && version.number <= current)
-            .all(|version| version.verified.is_some() && version.created >= since)
+            .all(|version| !version.is_adopted() && version.created >= since)
     }
 
     pub(crate) fn plan_removal(&self, resource: String) -> ProvenanceUpdate {

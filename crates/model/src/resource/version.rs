@@ -58,7 +58,8 @@ impl Row for Version {
 
 impl Version {
     /// For a version that was published: whether it comes from outside. A rotation verifies its own before it publishes it.
-    pub(crate) fn is_adopted(&self) -> bool {
+    #[must_use]
+    pub fn is_adopted(&self) -> bool {
         self.verified.is_none() || self.evidence.as_ref().is_some_and(|it| it.was_adopted)
     }
 

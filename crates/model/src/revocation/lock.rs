@@ -138,7 +138,10 @@ impl State {
     /// revoked.
     fn rotate_after_unlock(&mut self, credential: &CredentialName, locked_at: Time) {
         let rotation = self.credentials().get(credential).and_then(|credential| credential.rotation);
-        let revoked_at = self.versions_of(credential).next_back().and_then(|version| version.revoked);
+        // After an abort, the newest version is not the last one that was revoked.
+        let considered = if self.level() >= Level::SIXTH { usize::MAX } else { 1 };
+        let revoked_at =
+            self.versions_of(credential).rev().take(considered).filter_map(|it| it.revoked).max();
         let has_live_version = self.versions_of(credential).any(|version| version.state.is_live());
         if has_live_version || revoked_at.is_none_or(|at| at < locked_at) {
             return;

@@ -320,8 +320,7 @@ pub fn build_check(
     let current =
         credential.current.and_then(|number| state.versions().get(&(credential.name.clone(), number)));
     let next = credential.rotation.and_then(|id| state.rotations().get(&id)?.to);
-    // An adopted version becomes current without being verified.
-    let adopted = current.filter(|version| version.verified.is_none());
+    let adopted = current.filter(|version| version.is_adopted());
     let candidate = open_login(adopted.map(|version| next.unwrap_or(version.number)))?;
     let lifetime = required_lifetime(state, &credential.name);
     Ok(TargetCheck {

@@ -68,7 +68,7 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
         counts_idle_sessions: must_confirm_idle
             || (rotation.watch.is_active && state.is_timed_overlap(rotation)),
         started_ago: state.now().since(rotation.started),
-        verified_age: in_use.filter(|old| old.verified.is_some()).map(|old| state.now().since(old.created)),
+        verified_age: in_use.filter(|old| !old.is_adopted()).map(|old| state.now().since(old.created)),
     }
 }
 

@@ -10,7 +10,7 @@ use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
 use futures::future::join;
 use model::{
-    process::attempt::{KeepReason, UnfinishedStep},
+    process::attempt::{KeepReason, StepOutcome, UnfinishedStep},
     resource::{credential::Strategy, target::Target},
 };
 use provider_sdk::{
@@ -20,7 +20,7 @@ use provider_sdk::{
 
 use super::{StepTools, rotation::candidate, survivor};
 use crate::{
-    deadline::respond_within,
+    deadline::{respond_within, within_half_of_step},
     remote::{is_unknown_call, none_if_unknown},
     task::{LoginProbeRequest, OpenedVersion, RotationContext, StepTask, TargetCheck},
     thread_pool,
@@ -191,40 +191,51 @@ pub(super) async fn confirm_before_retiring(
     if survivor::is_refused(&old.login, provider).await { Ok(()) } else { Err((fault, reason)) }
 }
 
-/// Compares the rights before an automatic rollback, which must not move applications from a version that works for them
-/// to one that has lost rights during the overlap.
+/// Compares the rights before a rollback, which must not move applications from a version that works for them to one that
+/// has lost rights during the overlap. Returns the outcome of a rollback that has to wait.
 pub(super) async fn confirm_before_returning(
     task: &StepTask,
     rotation: &RotationContext,
     tools: &dyn StepTools,
     provider: &dyn Provider,
-) -> Result<(), Fault> {
-    let Some(old) = rotation.current.as_ref().filter(|_| rotation.proof.must_match_new_version) else {
-        return Ok(());
-    };
-    let new = &candidate(rotation)?.login;
-    let compared = if needs_descriptions(task, tools) {
-        let described = futures::try_join!(describe(&old.login, provider), describe(new, provider));
+) -> Option<StepOutcome> {
+    let old = rotation.current.as_ref().filter(|_| rotation.proof.must_match_new_version)?;
+    let new = &rotation.candidate.as_ref()?.login;
+    let compare = async {
+        if !needs_descriptions(task, tools) {
+            return list_lost_rights(&task.target, &rotation.strategy, (new, &old.login), provider).await;
+        }
+        let (old, new) = futures::try_join!(describe(&old.login, provider), describe(new, provider))?;
         let (declared, recorded) = (declared_at(&task.target)?, rotation.proof.recorded_rights.as_ref());
-        described.map(|(old, new)| match old.zip(new) {
-            Some((old, new)) => changes_of_old_value(&old, &new, recorded, &declared),
-            None => Vec::new(),
-        })
-    } else {
-        list_lost_rights(&task.target, &rotation.strategy, (new, &old.login), provider).await
+        let changes = old.zip(new).map(|(old, new)| changes_of_old_value(&old, &new, recorded, &declared));
+        Ok(changes.unwrap_or_default())
     };
-    let fault = match compared {
-        Ok(differences) if differences.is_empty() => return Ok(()),
-        Ok(differences) => Fault::permanent(format!(
-            "Revolve has not returned to version {}, because it has other rights than the new one ({}): give both the \
-             same rights, or abort the rotation yourself to return anyway",
-            old.number,
-            differences.join("; ")
-        )),
-        Err(fault) => fault.with_context("failed to compare the rights before returning to the old version"),
+    // If the whole step timed out, nothing would show that the comparison is the cause, and nobody could override it.
+    let compared = within_half_of_step(compare).await.flatten();
+    let override_step = format!("run `revolve rotation abort {}` to return anyway", rotation.credential);
+    let (fault, reason) = match compared {
+        Ok(differences) if differences.is_empty() => return None,
+        Ok(differences) => {
+            let message = format!(
+                "Revolve has not returned to version {}, because it has other rights than the new one: give both the \
+                 same rights, or {override_step} ({})",
+                old.number,
+                differences.join("; ")
+            );
+            (Fault::permanent(message), KeepReason::OtherRights)
+        }
+        Err(fault) => {
+            let message = format!(
+                "Revolve has not returned to version {}, because it could not compare its rights with the new one's: \
+                 fix the cause, or {override_step} ({fault})",
+                old.number
+            );
+            (Fault::new(fault.class, message), KeepReason::Unconfirmed)
+        }
     };
     // Applications lose nothing by leaving a value that is refused.
-    if survivor::is_refused(new, provider).await { Ok(()) } else { Err(fault) }
+    let is_refused = survivor::is_refused(new, provider).await;
+    (!is_refused).then(|| survivor::keep_old_value(task, tools, fault, reason))
 }
 
 /// The changes during the overlap, unless it is the new value that has changed since its rights were `recorded`.

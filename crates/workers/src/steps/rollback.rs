@@ -68,7 +68,9 @@ pub(super) async fn rollback(
         return Ok(outcome);
     }
     crash_point!("rollback.target");
-    Box::pin(rights::confirm_before_returning(task, rotation, tools, provider)).await?;
+    if let Some(outcome) = Box::pin(rights::confirm_before_returning(task, rotation, tools, provider)).await {
+        return Ok(outcome);
+    }
     if !has_value {
         let notes = retire_lost_keys(rotation, &candidate.login.principal, rules, provider).await?;
         let with_notes = |text: &str| join_notes([vec![text.to_owned()], notes.clone()].concat());

@@ -62,7 +62,7 @@ pub(super) async fn confirm(
     })
 }
 
-/// The outcome of a retirement that a check has stopped before it changed anything at the target.
+/// The outcome of a retirement or rollback that a check has stopped before it changed anything at the target.
 pub(super) fn keep_old_value(
     task: &StepTask,
     tools: &dyn StepTools,

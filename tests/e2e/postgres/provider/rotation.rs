@@ -140,7 +140,7 @@ async fn rollback_restores_the_old_password_and_keeps_its_sessions() {
 }
 
 #[tokio::test]
-async fn an_automatic_rollback_does_not_leave_a_working_user_for_one_with_fewer_rights() {
+async fn a_rollback_does_not_leave_a_working_user_for_one_with_fewer_rights() {
     let stage = ProviderFixture::new().await;
     let run = stage.alternating_rotation();
     let first = stage.publish_version(&run, None, 1).await;
@@ -148,14 +148,14 @@ async fn an_automatic_rollback_does_not_leave_a_working_user_for_one_with_fewer_
     let mut rollback =
         RotationContext { candidate: Some(second), current: Some(first), is_reverting: true, ..run };
     let admin = stage.postgres.admin().await;
-    for (change, is_automatic, is_stopped) in [
+    for (change, must_compare, is_stopped) in [
         ("REVOKE orders FROM app_b", true, false),
         ("GRANT orders TO app_b; REVOKE orders FROM app_a", true, true),
         ("", false, false),
         ("ALTER ROLE app_b PASSWORD 'another'", true, false),
     ] {
         admin.batch_execute(change).await.unwrap();
-        rollback.proof.must_match_new_version = is_automatic;
+        rollback.proof.must_match_new_version = must_compare;
         let outcome = stage.perform(Step::Rollback, &rollback).await;
         if is_stopped {
             assert!(outcome.to_string().contains("has not returned to version 1"), "{outcome}");

@@ -1,4 +1,4 @@
-//! A store or a plain read must not keep handing out a version that does not work while the previous one does.
+//! A store or a direct read must not keep handing out a version that does not work while the previous one does.
 
 use super::{
     evidence::check_of_second_version,
@@ -108,7 +108,7 @@ fn a_rotation_with_stores_rolls_back_after_two_refusals_in_a_row() {
                 assert!(machine.version_state(1).is_live() && !machine.version_state(2).is_live());
                 let finding =
                     machine.state.recorded_finding(Kind::RolloutHalted, "credential/orders-db/rollback");
-                assert!(finding.unwrap().text.describe().contains("aborted the rotation"));
+                assert!(finding.unwrap().text.describe().contains("started a rollback"));
             }
         }
     }
@@ -353,28 +353,39 @@ fn a_rollback_that_fails_is_not_reported_as_done() {
     let irreversible = StepOutcome::Unfinished(UnfinishedStep::Irreversible);
     rollout.machine.attempt(Job::Rotation(rollout.id), Step::Rollback, irreversible);
     let findings = rollout.halted().concat();
-    assert!(findings.contains("could not roll") && !findings.contains("aborted the rotation"), "{findings}");
+    assert!(findings.contains("could not roll") && !findings.contains("started a rollback"), "{findings}");
     assert!(!rolls_back_after(&mut rollout, &[Liveness::Live; 2]));
 }
 
 #[test]
-fn only_an_abort_by_a_person_returns_to_the_old_version_without_comparing_rights() {
+fn every_rollback_compares_rights_until_a_person_overrides_that() {
     let must_compare = |it: &Rollout| it.machine.state.must_match_new_version(&it.machine.rotation(it.id));
-    let machine = with_store(OVERLAP, Span(0), Level::NEWEST, OverlapEndAction::Abort);
-    let mut expired = Rollout::start_with(machine, Level::NEWEST, 0, &[]);
-    watch_for(&mut expired.machine, expired.id, Span::hours(2), &in_use());
-    let mut failing = failing_rollout();
-    assert!(rolls_back_after(&mut failing, &[Liveness::Live]));
-    for mut rollout in [expired, failing] {
-        let id = rollout.id;
-        assert!(must_compare(&rollout));
-        rollout.machine.attempt(Job::Rotation(id), Step::Rollback, failed(FailureClass::Permanent, Span(0)));
-        assert!(must_compare(&rollout));
-        assert_eq!(rollout.machine.credential().current, Some(2));
-        rollout.machine.ok(AbortRotation { id, reason: "the old rights are enough".into() });
-        assert!(!must_compare(&rollout));
-        rollout.machine.perform(id, &[Step::Rollback]);
-        assert_eq!(rollout.machine.credential().current, Some(1));
+    let abort = |id| AbortRotation { id, reason: "the old rights are enough".into() };
+    for reason in [KeepReason::OtherRights, KeepReason::Unconfirmed] {
+        let machine = with_store(OVERLAP, Span(0), Level::NEWEST, OverlapEndAction::Abort);
+        let mut expired = Rollout::start_with(machine, Level::NEWEST, 0, &[]);
+        watch_for(&mut expired.machine, expired.id, Span::hours(2), &in_use());
+        let mut failing = failing_rollout();
+        assert!(rolls_back_after(&mut failing, &[Liveness::Live]));
+        let mut aborted = failing_rollout();
+        aborted.machine.ok(abort(aborted.id));
+        for mut rollout in [expired, failing, aborted] {
+            let (id, job) = (rollout.id, Job::Rotation(rollout.id));
+            // A long outage pushes the cause of the rollback out of the history.
+            for _ in 0..=crate::caps::MAX_ROTATION_HISTORY {
+                assert!(must_compare(&rollout));
+                rollout.machine.attempt(job, Step::Rollback, failed(FailureClass::Unreachable, Span(0)));
+            }
+            rollout.machine.ok(abort(id));
+            assert!(must_compare(&rollout), "nobody has been told of other rights yet");
+            rollout.machine.attempt(job, Step::Rollback, kept(reason));
+            assert!(must_compare(&rollout));
+            assert_eq!(rollout.machine.credential().current, Some(2));
+            rollout.machine.ok(abort(id));
+            assert!(!must_compare(&rollout));
+            rollout.machine.perform(id, &[Step::Rollback]);
+            assert_eq!(rollout.machine.credential().current, Some(1));
+        }
     }
 }
 

@@ -14,7 +14,8 @@ use crate::{
     caps,
     command::{
         AbortRotation, AcknowledgeEvents, ConsumerAck, LoginCheckResult, PutCredential, PutSchedule,
-        PutStore, RaiseLevel, Receipt, RecordLoginChecks, ReleaseCredential, StoreCheckResult,
+        PutStore, RaiseLevel, Receipt, RecordDeparture, RecordLoginChecks, ReleaseCredential,
+        StoreCheckResult,
     },
     evidence::{AckBasis, PlaceTest, RecordRevivedLogins, RefusalControl, UseCheckResult},
     features::leaks::{
@@ -466,6 +467,27 @@ fn a_superseded_user_that_is_the_only_working_one_is_ended_after_its_replacement
     machine.ok_by("system", report);
     let again = machine.credential().rotation.unwrap();
     assert_eq!(machine.run(again), [Step::Retire, Step::Sever, Step::ProveRefused]);
+}
+
+#[test]
+fn a_user_whose_password_was_exposed_long_ago_is_ended_as_soon_as_it_returns() {
+    let mut machine = at_newest_level(Machine::alternating());
+    machine.ok(RecordDeparture { owner: "payments".into(), has_left: true, reason: "left".into() });
+    while machine.credential().current < Some(40) || machine.credential().rotation.is_some() {
+        let id = machine.credential().rotation.unwrap_or_else(|| machine.trigger());
+        machine.run(id);
+        machine.wait(Span::hours(1));
+        machine.run(id);
+        assert_eq!(machine.stage(id), RotationStage::Settled);
+    }
+    machine.ok(PutStore { name: name("kv"), kind: "vault".into(), params: [].into(), access: None });
+    let stores = vec![SecretPlacement { store: name("kv"), path: "orders".into(), keys: [].into() }];
+    machine.ok(PutCredential { stores, ..credential("orders-db", alternating()) });
+    let mut check = check_of_second_version(Liveness::Refused);
+    check.login_checks[0].version = 40;
+    machine.ok_by("system", check);
+    machine.ok_by("system", report_revival(&machine));
+    assert!(machine.version(39).is_revived());
 }
 
 #[test]

@@ -134,6 +134,25 @@ fn a_compromised_version_spares_only_a_password_that_is_known_to_differ() {
 }
 
 #[test]
+fn a_listener_that_accepts_a_revoked_value_stays_in_the_evidence_after_the_event_is_pruned() {
+    let mut machine = with_gate();
+    let fingerprint = Fingerprint([7; Fingerprint::BYTES]);
+    machine.ok(AddFingerprintKey { sealed: sealed(5) });
+    let values = machine.state.values_without_fingerprints(None).map(|(location, value)| {
+        FingerprintedValue { location, sealed_digest: value.digest(), fingerprints: vec![fingerprint] }
+    });
+    let attach = AttachFingerprints { values: values.collect() };
+    machine.ok(attach);
+    let mut reported = report(1, false);
+    reported.passwords[0].lookup = Some(fingerprint);
+    machine.ok(reported);
+    machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::Superseded));
+    assert_eq!(evidence(&machine), [(Some("legacy"), PlaceStatus::Works)]);
+    machine.state.prune_event(1);
+    assert_eq!(evidence(&machine), [(Some("legacy"), PlaceStatus::Works)]);
+}
+
+#[test]
 fn a_credential_is_not_released_while_a_gate_serves_it() {
     let release = || ReleaseCredential { name: name("orders-db"), reason: "moved".into() };
     let mut machine = with_gate();

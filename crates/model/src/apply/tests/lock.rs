@@ -68,6 +68,23 @@ fn a_lock_ends_leases_and_logins_at_once_and_unlocking_gives_new_ones() {
 }
 
 #[test]
+fn unlocking_gives_a_new_login_although_the_last_rotation_was_aborted() {
+    let mut machine = Machine::alternating();
+    machine.ok(crate::command::RaiseLevel { to: crate::level::Level::NEWEST });
+    let id = machine.trigger();
+    machine.perform(id, &[Step::Prepare, Step::Install]);
+    machine.ok(crate::command::AbortRotation { id, reason: "not today".into() });
+    machine.run(id);
+    assert_eq!(machine.stage(id), RotationStage::Aborted);
+    machine.wait(Span::hours(1));
+    machine.ok(lock("orders"));
+    machine.run(machine.credential().rotation.unwrap());
+    machine.ok(unlock("orders"));
+    machine.run(machine.credential().rotation.expect("a rotation has started"));
+    assert_eq!(machine.credential().current, Some(3));
+}
+
+#[test]
 fn a_hold_blocks_scheduled_rotations_but_not_triggered_ones() {
     let mut machine = Machine::alternating();
     machine.ok(crate::command::RaiseLevel { to: crate::level::Level::NEWEST });

@@ -281,6 +281,22 @@ fn a_repair_restarts_the_overlap_and_the_third_stops_the_rotation() {
 }
 
 #[test]
+fn a_long_outage_does_not_make_the_last_write_to_a_store_look_recent() {
+    let (mut machine, id) = in_overlap(Level::NEWEST, OverlapEndAction::Hold, false);
+    let written = machine.state.last_store_write(&machine.rotation(id));
+    watch_for(&mut machine, id, Span::hours(2), &idle());
+    for _ in 0..=caps::MAX_ROTATION_HISTORY {
+        machine.wait_for_retry(id);
+        machine.attempt(
+            Job::Rotation(id),
+            Step::Retire,
+            failed(FailureClass::Unreachable, Span::seconds(15)),
+        );
+    }
+    assert_eq!(machine.state.last_store_write(&machine.rotation(id)), written);
+}
+
+#[test]
 fn a_revocation_waits_for_no_reader_and_an_abort_protects_those_of_the_new_version() {
     for is_abort in [false, true] {
         let (mut machine, id) = in_overlap(Level::NEWEST, OverlapEndAction::Hold, false);

@@ -1,11 +1,17 @@
-//! A rotation outlives the event that announced it, which may be pruned or dropped by a restore.
+//! A rotation or a revocation outlives the event that announced it, which may be pruned or dropped by a restore.
 
-use super::machine::{Machine, adopt, consumer, credential, name, schedule};
+use super::machine::{Machine, adopt, consumer, credential, name, revoke, schedule};
 use crate::{
-    command::{PutConsumer, PutCredential, RaiseLevel, Receipt, TriggerSchedule},
+    caps,
+    command::{
+        AcknowledgeEvents, ConsumerAck, PutConsumer, PutCredential, RaiseLevel, Receipt, TriggerSchedule,
+        WaiveReceipt,
+    },
+    feed::event::{ReasonCode, RevocationSubject},
     level::Level,
     process::attempt::Step,
     resource::{consumer::Subscription, credential::Strategy},
+    time::Span,
 };
 
 #[test]
@@ -33,5 +39,55 @@ fn a_failure_on_a_range_of_pruned_events_halts_each_rotation_of_the_consumer() {
         assert_eq!(machine.send_receipt("edge", failure, &[(first, last)]), []);
         let is_halted = |id| !machine.state.halting_instances(&machine.rotation(id), machine.now).is_empty();
         assert_eq!([orders, posts].map(is_halted), [true, followed.len() > 1], "{followed:?}");
+    }
+}
+
+#[test]
+fn a_later_receipt_does_not_count_for_a_pruned_revocation() {
+    for (instances, is_waived) in [(&[""][..], false), (&["a", "b"], false), (&[""], true)] {
+        let mut machine = Machine::alternating();
+        machine.ok(RaiseLevel { to: Level::NEWEST });
+        machine.ok(PutConsumer { instances: instances.len().try_into().unwrap(), ..consumer("edge", true) });
+        machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::KeyCompromise));
+        let revocation = machine.state.revocations().values().next().unwrap().clone();
+        let enforce = |machine: &mut Machine, ranges: &[(u64, u64)]| {
+            machine.deliver("edge");
+            for instance in instances {
+                assert!(!machine.state.is_acked(&revocation), "{instances:?}");
+                let (consumer, ranges) = (name("edge"), ranges.to_vec());
+                let ack =
+                    ConsumerAck { basis: Default::default(), consumer, receipt: Receipt::Enforced, ranges };
+                machine.ok_by(
+                    "edge",
+                    AcknowledgeEvents { acks: vec![ack], instances: vec![(*instance).into()] },
+                );
+            }
+        };
+        machine.append_events(20);
+        enforce(&mut machine, &[(3, 3), (5, 5), (7, 7)]);
+        machine.append_events(caps::MAX_FEED_EVENTS);
+        let last = machine.state.revision();
+        enforce(&mut machine, &[(last, last)]);
+        assert!(!machine.state.is_acked(&revocation), "{instances:?}");
+        let edge = machine.consumer("edge");
+        assert!(
+            edge.instance_enforced
+                .values()
+                .chain([&edge.enforced])
+                .all(|it| it.ranges() == [(3, 7), (last, last)])
+        );
+
+        if is_waived {
+            machine.ok(WaiveReceipt {
+                consumer: name("edge"),
+                revision: 1,
+                reason: "by hand".into(),
+                lasts: Span(0),
+            });
+        } else {
+            enforce(&mut machine, &[(1, last)]);
+            assert_eq!(machine.consumer("edge").enforced.cursor(), last);
+        }
+        assert!(machine.state.is_acked(&revocation), "{instances:?}");
     }
 }

@@ -7,14 +7,19 @@ use super::{
     name,
 };
 use crate::{
-    command::{AbortRotation, PutCredential, PutStore, RaiseLevel, RetryRotation},
+    command::{
+        AbortRotation, PutCredential, PutStore, RaiseLevel, RecordDeparture, RecordSecretRead, RetryRotation,
+    },
     feed::event::{
         EventKind::{CredentialRestored, CredentialRevoked, CredentialRotated},
         ReasonCode, RevocationSubject,
     },
     level::Level,
     outcome::CommandEffect,
-    process::{attempt::Step, rotation::RotationStage},
+    process::{
+        attempt::Step,
+        rotation::{RotationCause, RotationStage},
+    },
     resource::{
         credential::{SecretPlacement, VersionState},
         schedule::OverlapEndAction,
@@ -187,4 +192,41 @@ fn an_abort_by_policy_is_not_aborted_again() {
     assert_eq!((machine.stage(*id), machine.credential().current), (RotationStage::Quarantined, Some(1)));
     machine.ok(RetryRotation { id: *id });
     assert_eq!(machine.stage(*id), RotationStage::Drain);
+}
+
+#[test]
+fn a_departure_during_an_abort_is_followed_by_a_rotation_and_spares_the_readers_of_a_store() {
+    for required in [&[][..], &["edge"]] {
+        for is_rolled_back in [false, true] {
+            let case = format!("{required:?}, {is_rolled_back}");
+            let Rollout { mut machine, id } = aborted_in_a_store(Level::SIXTH, required);
+            if is_rolled_back {
+                machine.run(id);
+            }
+            let (credential, address) = (name("orders-db"), String::new());
+            machine.ok_by("ada", RecordSecretRead { credential, version: 1, reader: None, address });
+            machine.ok(RecordDeparture { owner: "ada".into(), has_left: true, reason: "left".into() });
+            machine.run(id);
+            assert_eq!(
+                (machine.credential().rotation, machine.version_state(2)),
+                (Some(id), VersionState::Tainted),
+                "{case}"
+            );
+
+            for consumer in required {
+                machine.deliver(consumer);
+                machine.enforce(consumer, machine.state.revision());
+            }
+            machine.wait(machine.rotation(id).policy.overlap_max);
+            machine.run(id);
+            assert_eq!(machine.stage(id), RotationStage::Aborted, "{case}");
+            let next = machine.credential().rotation.map(|id| machine.rotation(id).cause);
+            assert_eq!(next, Some(RotationCause::Departure), "{case}");
+
+            let id = machine.credential().rotation.unwrap();
+            machine.ok(AbortRotation { id, reason: "not now".into() });
+            machine.run(id);
+            assert_eq!(machine.credential().rotation, None, "a later abort stands: {case}");
+        }
+    }
 }

@@ -29,7 +29,7 @@ use crate::{
     note::{Note, note},
     outcome::{CommandEffect, CommandOutcome},
     process::attempt::PlaceStatus,
-    resource::consumer::Consumer,
+    resource::{consumer::Consumer, credential::Version},
     sealed::Fingerprint,
     stored,
     table::Row,
@@ -307,13 +307,17 @@ impl State {
             return Vec::new();
         }
         let events = revocation.revisions.iter().filter_map(|revision| self.events().get(revision));
-        let listeners = events.flat_map(|event| match &event.about {
+        let announced = events.map(|event| match &event.about {
             EventSubject::Version { credential, version } => {
-                self.listeners_accepting(&LeakSubject::Version(credential.clone(), *version))
+                LeakSubject::Version(credential.clone(), *version)
             }
-            EventSubject::Grant(id) => self.listeners_accepting(&LeakSubject::Grant(*id)),
+            EventSubject::Grant(id) => LeakSubject::Grant(*id),
         });
-        listeners.collect()
+        let is_pruned = |it: &&Version| it.revoked_revision.is_some_and(|at| !self.events().contains(&at));
+        let pruned = self.versions_ended_by(revocation).into_iter().filter(is_pruned);
+        let subjects =
+            announced.chain(pruned.map(|it| LeakSubject::Version(it.credential.clone(), it.number)));
+        subjects.flat_map(|subject| self.listeners_accepting(&subject)).collect()
     }
 
     /// The passwords of all consumers that are currently gates.

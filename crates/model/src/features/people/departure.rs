@@ -403,12 +403,15 @@ impl State {
         }
     }
 
-    /// Starts the rotation that a pause has held back. An open rotation keeps its overlap, and does this when it settles.
+    /// Starts the rotation that a pause has held back. An open rotation keeps its overlap, and does this when it ends.
     pub(crate) fn rotate_after_pause(&mut self, name: &CredentialName) {
-        if self.level() >= Level::SIXTH
-            && self.credentials().get(name).is_some_and(|it| it.rotation.is_none())
-        {
+        let Some(credential) = self.credentials().get(name).filter(|_| self.level() >= Level::SIXTH) else {
+            return;
+        };
+        if credential.rotation.is_none() {
             self.rotate_if_exposed(name);
+        } else if self.exposing_departure(credential).is_some() {
+            self.replace_after_abort(name);
         }
     }
 
@@ -425,6 +428,7 @@ impl State {
             || self.is_held(name, self.next_version(name))
             || self.is_withdrawn(name)
             || self.is_observing();
+        self.replace_after_abort(name);
         match self.unfinished_rotation(name) {
             Some(id) => {
                 self.waive_reader_guard(id);

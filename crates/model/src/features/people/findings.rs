@@ -25,15 +25,23 @@ impl<'a> FindingSearch<'a> {
 
     fn known_value(self, credential: &'a Credential) -> Option<Finding> {
         let (departure, name) = (self.state.exposing_departure(credential)?, &credential.name);
-        let (status, next_step) = match credential.rotation {
-            Some(id) => (
+        let open =
+            self.state.open_rotation_of(name).map(|it| (it.id, it.is_aborting(), it.is_replacement_due));
+        let (status, next_step) = match open {
+            Some((id, true, true)) => (
+                format!(
+                    "Rotation {id} is being aborted, and another one follows, so check that both finish."
+                ),
+                format!("revolve rotation get {id}"),
+            ),
+            Some((id, false, _)) => (
                 format!(
                     "Rotation {id} is replacing it, so check that it finishes. If they have also \
                      read its new value, another rotation follows."
                 ),
                 format!("revolve rotation get {id}"),
             ),
-            None => (
+            Some((_, true, false)) | None => (
                 "No rotation is replacing it, so revoke it.".to_owned(),
                 format!("revolve revoke {name} --reason REASON"),
             ),

@@ -299,12 +299,14 @@ impl Apply for ForgetInstances {
         );
         let gone =
             Vec::from_iter(known.into_iter().filter(|it| !is_connected(it)).map(|it| (it.to_owned(), true)));
-        let has_lost_reader = consumer.unnamed_streams.has_lost_reader(state.now());
-        if gone.is_empty() && !has_lost_reader {
+        let forgets_readers = consumer.unnamed_streams.may_forget_readers(state.now());
+        if gone.is_empty() && !forgets_readers {
             let message = format!(
-                "all known instances of consumer `{name}` are connected, or were within the last {}: if one was \
-                 killed, try again after that time; if the consumer declares too many, lower its `instances`",
-                caps::INSTANCE_GONE_AFTER
+                "all known instances of consumer `{name}` are connected, or were within the last {} ({} for those \
+                 without a name): if one was killed, try again after that time; if the consumer declares too many, \
+                 lower its `instances`",
+                caps::INSTANCE_GONE_AFTER,
+                caps::INSTANCE_TTL
             );
             return refuse(Code::InvalidRequest, message);
         }
@@ -314,12 +316,12 @@ impl Apply for ForgetInstances {
             for (instance, _) in &gone {
                 consumer.lost_instances.remove(instance);
             }
-            if has_lost_reader {
+            if forgets_readers {
                 consumer.unnamed_streams.forget_readers();
             }
         });
         state.release_instances(name, &gone);
-        if has_lost_reader {
+        if forgets_readers {
             hooks::announce(state, CoreEvent::ConsumerProgressed);
         }
         Ok(CommandEffect::Changed)

@@ -193,7 +193,7 @@ pub struct StepFailure {
     /// Whether the step has failed at a store, with no request to the target outstanding.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub is_at_store: bool,
-    /// Set if a check has stopped the step before it changed the target, in order to keep the old value working.
+    /// Set if a check has stopped the step before it changed the target, in order to keep a value working.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub kept: Option<KeepReason>,
     /// Whether a store may be left with the user name of one login and the password of another.
@@ -201,7 +201,7 @@ pub struct StepFailure {
     pub has_partial_login: bool,
 }
 
-/// Why a rotation does not end its old value yet.
+/// Why a rotation does not end its old value yet, or a rollback does not leave the new one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeepReason {
     /// The target refuses the new value.

@@ -202,9 +202,15 @@ impl State {
     fn was_rotated_during(&self, grant: &Grant, login: &str) -> bool {
         let mut versions =
             self.managing_credential(grant, login).into_iter().flat_map(|name| self.versions_of(name));
-        versions.any(|version| {
-            version.principal == login
-                && (version.state == VersionState::Prepared || version.verified >= Some(grant.requested))
+        // The rotation of another user, or its abort, also tests this login, but does not change it.
+        let was_only_tested = |version: &Version| {
+            let mut newer = self.versions_of(&version.credential).filter(|it| it.number > version.number);
+            version.created < grant.requested
+                && newer.any(|it| it.principal != login && Some(it.created) <= version.verified)
+        };
+        versions.filter(|version| version.principal == login).any(|version| {
+            version.state == VersionState::Prepared
+                || (version.verified >= Some(grant.requested) && !was_only_tested(version))
         })
     }
 

@@ -1,4 +1,4 @@
-//! A store, the Secret of a Kubernetes binding and a plain read of the API hand out only one version, and their readers
+//! A store, the Secret of a Kubernetes binding and a direct read of the API hand out only one version, and their readers
 //! cannot fall back to another. So if the new version does not work while the old one still does, such a rotation rolls
 //! back, which publishes the old version again. This applies from feature level 6 on.
 //!
@@ -11,7 +11,7 @@
 //!   has not failed with it.
 //! - Applications fail with either version while the target is down. So an outage starts those minutes again, and the
 //!   target has to respond after them.
-//! - Readers are never moved back to a version that has leaked, or that lacks rights of a new version which still works.
+//! - Readers are never moved back to a version that has leaked.
 //! - Where an abort is not possible, or has failed before, the rotation only keeps the old version.
 //! - It does the same if a refusal may mean that a restore of the target has brought a revoked password of the new
 //!   version's user back. An abort would leave that user enabled for another overlap, so a person has to revoke the new
@@ -32,9 +32,6 @@ use crate::{
 /// How long an application may fail with the new version. A slow start or a replaced host takes less.
 pub(super) const TOLERATED_FAILURE: Span = Span::minutes(10);
 const FINDING_TOPIC: &str = "rollback";
-/// The history entries with which Revolve itself aborts an overlap. The last is for `onOverlapEnd: abort`.
-const AUTOMATIC_ABORTS: [NoteCode; 3] =
-    [NoteCode::RefusedVersionRolledBack, NoteCode::FailingVersionRolledBack, NoteCode::OverlapExpired];
 
 /// A consumer whose application fails with a rotation's new version.
 pub(super) struct FailingConsumer<'a> {
@@ -134,23 +131,6 @@ impl State {
             let note = note!(AutomaticRollbackFailed, rotation.credential, rotation.id);
             self.record_credential_finding(&rotation.credential, Kind::RolloutHalted, FINDING_TOPIC, note);
         }
-    }
-
-    /// Whether a rollback has to confirm that the old version can do what the published one does. An abort by a person does
-    /// not, because other rights may be the very reason for it.
-    #[must_use]
-    pub fn must_match_new_version(&self, rotation: &Rotation) -> bool {
-        let has_entry = |code| rotation.history.iter().any(|entry| entry.note.has_code(code));
-        let is_usable = |new: u32| {
-            self.is_live(&rotation.credential, new)
-                && !self.is_held(&rotation.credential, new)
-                && !hooks::is_leaked(self, &rotation.credential, new)
-        };
-        rotation.stage == RotationStage::Rollback
-            && self.can_watch(rotation)
-            && rotation.to.is_some_and(is_usable)
-            && AUTOMATIC_ABORTS.into_iter().any(has_entry)
-            && !has_entry(NoteCode::AbortRequested)
     }
 
     /// How long a present failure has to last in all to roll the rotation back. `None` if it is not going to.
@@ -256,12 +236,12 @@ impl State {
             |it: &Consumer| it.binding_report(&credential.name).is_some() && it.may_read(credential);
         self.can_watch(rotation)
             && (!credential.stores.is_empty()
-                || self.has_plain_reader(credential)
+                || self.has_direct_reader(credential)
                 || self.consumers().values().any(is_binding))
     }
 
     /// Whether a consumer that has read the credential may get its current version even during a halt.
-    fn has_plain_reader(&self, credential: &Credential) -> bool {
+    fn has_direct_reader(&self, credential: &Credential) -> bool {
         let Some(readers) = self.readers().get(&credential.name) else { return false };
         let readers = readers.consumers.keys().filter_map(|name| self.consumers().get(name));
         readers.filter(|it| it.may_read(credential) && !it.settings.gate).any(|consumer| {

@@ -54,14 +54,14 @@ impl Apply for AbortRotation {
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         let mut rotation = state.open_rotation(self.id)?;
-        // This makes an automatic rollback a person's, which does not compare the rights.
-        if state.must_match_new_version(&rotation) {
+        if state.is_rollback_stopped_by_rights(&rotation) {
+            rotation.is_rollback_forced = true;
             rotation.progress.retry = rotation.progress.retry.reset();
             state.add_history_entry(&mut rotation, note!(AbortRequested, self.reason));
             state.write_rotation(rotation);
             return Ok(CommandEffect::Changed);
         }
-        if rotation.stage == RotationStage::Rollback || rotation.is_reverted() {
+        if rotation.is_aborting() {
             return Ok(CommandEffect::Unchanged);
         }
         let (stage, completed) = if state.has_kept_old_version(&rotation) {
@@ -200,6 +200,8 @@ impl State {
             retire_again_at: None,
             has_unseen_clients: false,
             publishes_to: Vec::new(),
+            is_rollback_forced: false,
+            is_replacement_due: false,
         };
         // Without a current version, there is nothing to drain or retire.
         if rotation.retiring.is_empty() && order == RotationOrder::OverlapFirst {
@@ -260,6 +262,7 @@ impl State {
             rotation.held_until =
                 (rotation.overlap_min > Span(0)).then(|| self.now().plus(rotation.overlap_min));
         }
+        let owes_replacement = rotation.is_replacement_due;
         if stage.is_terminal() {
             rotation.ended = Some(self.now());
             self.detach_rotations(&credential, |open| open == id);
@@ -273,6 +276,8 @@ impl State {
         if stage == RotationStage::Settled {
             hooks::announce(self, CoreEvent::RotationSettled(&credential));
             self.reissue_if_outdated(&credential);
+        } else if stage == RotationStage::Aborted && owes_replacement {
+            hooks::announce(self, CoreEvent::RotationSettled(&credential));
         }
         self.check_issuer_wait(self.issuer_of(&credential));
     }
@@ -334,7 +339,10 @@ impl State {
 
     pub(crate) fn add_history_entry(&self, rotation: &mut Rotation, note: Note) {
         if rotation.history.len() >= caps::MAX_ROTATION_HISTORY {
-            rotation.history.remove(0);
+            let dropped = rotation.history.remove(0);
+            if self.level() >= Level::SIXTH && dropped.is_store_write() {
+                rotation.readers.dropped_write_at = Some(dropped.at);
+            }
         }
         let note = note.bounded_for(self.level());
         rotation.history.push(HistoryEntry {

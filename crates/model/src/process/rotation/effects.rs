@@ -159,8 +159,12 @@ impl State {
             let ack_within = rotation.policy.ack_within;
             self.append_event(EventKind::CredentialRevoked, subject, ReasonCode::Superseded, None, ack_within)
         };
+        let was_exposed = self.level() >= Level::SIXTH && rotation.replaces_exposed_value();
         self.update_version(&key, |version| {
             (version.state, version.sealed) = (VersionState::Destroyed, None);
+            if was_exposed {
+                version.evidence_mut().was_exposed = true;
+            }
             if let Some(evidence) = &mut version.evidence {
                 evidence.accepted.clear();
             }

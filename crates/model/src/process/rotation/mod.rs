@@ -168,6 +168,12 @@ pub struct Rotation {
     /// The stores and paths that the credential had when the latest attempt to publish began.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub publishes_to: Vec<(StoreName, String)>,
+    /// Whether a person wants to return to the old version although the comparison of rights has stopped the rollback.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub is_rollback_forced: bool,
+    /// Whether a value was exposed during the abort, so that another rotation has to follow it.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub is_replacement_due: bool,
 }
 
 impl Row for Rotation {

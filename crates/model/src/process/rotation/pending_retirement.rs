@@ -90,6 +90,8 @@ impl State {
             readers: super::ReaderGuard::default(),
             has_unseen_clients: false,
             publishes_to: Vec::new(),
+            is_rollback_forced: false,
+            is_replacement_due: false,
             ..rotation.clone()
         };
         let provisional = self.versions_pending_retirement(rotation).flat_map(Version::provisional_places);

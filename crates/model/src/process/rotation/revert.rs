@@ -7,8 +7,9 @@ use std::collections::BTreeSet;
 use crate::{
     State,
     feed::event::{EventKind, EventSubject, ReasonCode},
+    hooks,
     level::Level,
-    name::ConsumerName,
+    name::{ConsumerName, CredentialName},
     process::rotation::{Rotation, RotationStage},
     resource::{
         consumer::Consumer,
@@ -47,6 +48,38 @@ impl State {
             self.is_held(name, old) && rotation.to.is_some_and(|to| !self.is_held(name, to));
         is_only_old_held
             .then(|| format!("`{name}@{old}` is on hold, so it is not served until the hold is lifted"))
+    }
+
+    /// Whether a rollback has to confirm that the old version can do what the published one does.
+    #[must_use]
+    pub fn must_match_new_version(&self, rotation: &Rotation) -> bool {
+        let is_usable = |new: u32| {
+            self.is_live(&rotation.credential, new)
+                && !self.is_held(&rotation.credential, new)
+                && !hooks::is_leaked(self, &rotation.credential, new)
+        };
+        rotation.stage == RotationStage::Rollback
+            && rotation.published_revision.is_some()
+            && !rotation.is_rollback_forced
+            && self.can_watch(rotation)
+            && rotation.to.is_some_and(is_usable)
+    }
+
+    /// Whether the last attempt to roll back has found other rights, or could not compare them. Only an abort after that
+    /// overrides the comparison, so that a request that is merely repeated does not.
+    pub(super) fn is_rollback_stopped_by_rights(&self, rotation: &Rotation) -> bool {
+        self.must_match_new_version(rotation)
+            && rotation.progress.retry.last_failure.as_ref().is_some_and(|it| it.kept.is_some())
+    }
+
+    /// Lets another rotation follow an abort that is under way, because that keeps the exposed value. A person who aborts
+    /// after the exposure has decided against its replacement.
+    pub(crate) fn replace_after_abort(&mut self, credential: &CredentialName) {
+        if self.level() >= Level::SIXTH
+            && let Some(rotation) = self.open_rotation_of(credential).filter(|it| it.is_aborting())
+        {
+            self.write_rotation(Rotation { is_replacement_due: true, ..rotation.clone() });
+        }
     }
 
     /// Whether both versions work and an application may have switched to the new one. A store may serve the new
@@ -201,6 +234,10 @@ impl State {
 }
 
 impl Rotation {
+    pub(crate) fn is_aborting(&self) -> bool {
+        self.stage == RotationStage::Rollback || self.is_reverted()
+    }
+
     /// Whether an abort has restored the previous version, and the aborted one has yet to be retired.
     #[must_use]
     pub const fn is_reverted(&self) -> bool {

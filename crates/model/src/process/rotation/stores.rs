@@ -38,6 +38,16 @@ pub struct ReaderGuard {
     /// The retry state's `settled_by` before failures at stores extended it. A revocation waits only until then.
     pub target_settled_by: Option<Time>,
     pub retirement: RetirementStatus,
+    /// The time of the last write to the stores whose entry was dropped from the history.
+    #[serde(default)]
+    pub dropped_write_at: Option<Time>,
+}
+
+impl HistoryEntry {
+    pub(super) fn is_store_write(&self) -> bool {
+        matches!(self.stage, RotationStage::Publish | RotationStage::Rollback)
+            || self.note.has_code(NoteCode::OverlapRestarted)
+    }
 }
 
 impl Rotation {
@@ -119,10 +129,9 @@ impl State {
     }
 
     /// Ends the overlap once the readers of a store have refreshed their caches, if they may not have yet. That makes way for
-    /// the replacement of an exposed value, which starts when this rotation settles. Returns whether it does so.
+    /// the replacement of an exposed value, which starts when this rotation ends. Returns whether it does so.
     pub(crate) fn shorten_overlap_for_caches(&mut self, credential: &CredentialName) -> bool {
-        let needed = self.overlap_needed_for_caches(credential).filter(|(it, _)| !it.is_reverted());
-        let Some((rotation, until)) = needed else { return false };
+        let Some((rotation, until)) = self.overlap_needed_for_caches(credential) else { return false };
         let id = rotation.id;
         self.write_rotation(Rotation { drain_until: Some(until), ..rotation.clone() });
         self.waive_reader_guard(id);
@@ -133,11 +142,8 @@ impl State {
     #[must_use]
     pub fn last_store_write(&self, rotation: &Rotation) -> Time {
         let find_write = |rotation: &Rotation| {
-            let write = rotation.history.iter().rfind(|entry| {
-                matches!(entry.stage, RotationStage::Publish | RotationStage::Rollback)
-                    || entry.note.has_code(NoteCode::OverlapRestarted)
-            });
-            write.map(|entry| entry.at)
+            let write = rotation.history.iter().rfind(|entry| entry.is_store_write());
+            write.map(|entry| entry.at).or(rotation.readers.dropped_write_at)
         };
         let previous = self.index.ended_rotations_of(&rotation.credential).next();
         let write = match previous.and_then(|id| self.rotations().get(&id)) {
@@ -147,7 +153,7 @@ impl State {
             }
             Some(_) | None => find_write(rotation),
         };
-        // A write that the history no longer has is older than its first entry.
+        // Any other write is older than the first entry of the history.
         write.unwrap_or_else(|| rotation.history.first().map_or(rotation.started, |entry| entry.at))
     }
 

@@ -1,7 +1,7 @@
 //! How far a consumer has come with one event.
 
 use super::Consumer;
-use crate::{State, feed::event::EventSubject};
+use crate::State;
 
 /// Ordered from worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,9 +41,10 @@ impl State {
 
     /// Whether the event revokes a key that a lost instance of the consumer may still trust.
     fn has_lost_verifier(&self, consumer: &Consumer, revision: u64) -> bool {
-        let subject = self.events().get(&revision).map(|event| &event.about);
-        let Some(EventSubject::Version { credential, version }) = subject else { return false };
-        self.versions().get(&(credential.clone(), *version)).is_some_and(|version| {
+        if consumer.lost_instances.is_empty() {
+            return false;
+        }
+        self.revocation_at(revision).into_iter().flat_map(|it| self.versions_ended_by(it)).any(|version| {
             version.revoked_revision == Some(revision)
                 && !self.lost_instances_trusting(consumer, version).is_empty()
                 && self.verifiers_trusting(version).any(|it| it.name == consumer.name)

@@ -26,7 +26,7 @@ pub struct Requirements<'a> {
     pub inherited: Option<&'a KeyRights>,
     /// How long ago the rotation began. A test that another step has made since then need not be repeated.
     pub started_ago: Span,
-    /// The age of the value in use, if Revolve has verified it.
+    /// The age of the value in use, if a rotation has created and verified it.
     pub verified_age: Option<Span>,
 }
 

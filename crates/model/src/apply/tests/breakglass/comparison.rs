@@ -211,6 +211,23 @@ fn what_another_teams_rotation_did_during_the_grant_is_no_leftover() {
     }
 }
 
+#[test]
+fn an_abort_during_the_grant_does_not_explain_a_change_of_the_old_login() {
+    let mut machine = Machine::alternating();
+    machine.wait(Span::hours(1));
+    let mut machine = ending(machine, AccessBaseline::default());
+    let team = TeamAccess { break_glass_roles: vec!["reader".into()], ..TeamAccess::of_owner("billing") };
+    machine.ok(SetTeams { resource: "target/db".into(), teams: vec![team] });
+    let id = machine.trigger();
+    machine.run(id);
+    machine.ok(crate::command::AbortRotation { id, reason: "errors".into() });
+    machine.perform(id, &[Step::Rollback]);
+    let mut comparison = access_for("orders_a");
+    comparison.changes[0].may_be_from_rotation = true;
+    observe(&mut machine, Step::Sever, GrantObservation::Compared(comparison));
+    assert_eq!(findings(&machine, Kind::GrantLeftover).len(), 1);
+}
+
 fn record_clients(machine: &mut Machine, login: &str, clients: &[&str]) {
     let clients = clients.iter().map(|client| (*client).to_owned()).collect();
     let account = Some(WatchedAccount { clients, ..Default::default() });

@@ -197,9 +197,29 @@ fn an_unnamed_stream_that_closes_during_the_rotation_is_still_awaited() {
         rollout.enforce("a");
         rollout.keep_streams(&[(1, 0)], 200);
         assert_eq!(rollout.is_acknowledged(), closes_before);
+        rollout.machine.wait(crate::caps::INSTANCE_TTL);
         rollout.machine.ok(forget());
         assert!(rollout.is_acknowledged(), "an operator has confirmed that it is gone");
     }
+}
+
+#[test]
+fn forgetting_a_named_replica_spares_an_unnamed_one_that_polls_slowly() {
+    let mut rollout = Rollout::serving(Machine::alternating(), 0, &["a", "b"]);
+    rollout.poll_without_name();
+    rollout.publish(&[]);
+    rollout.report("a", Serving, 2, false);
+    rollout.enforce("a");
+    rollout.poll_without_name();
+    rollout.use_without_name("orders-db");
+    for _ in 0..40 {
+        rollout.machine.wait(Span::seconds(5));
+        rollout.confirm(&["a"], true);
+    }
+    rollout.machine.ok(forget());
+    rollout.poll_without_name();
+    let state = &rollout.machine.state;
+    assert_eq!(state.consumers_with_unnamed_replicas(&rollout.machine.rotation(rollout.id)), ["edge"]);
 }
 
 #[test]

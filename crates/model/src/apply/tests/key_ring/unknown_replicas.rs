@@ -124,11 +124,14 @@ fn re_encryption_cannot_be_reported_until_a_lost_writer_is_forgotten() {
 
 #[test]
 fn a_lost_verifier_trusts_a_revoked_key_until_it_returns_or_is_forgotten() {
-    for returns in [false, true] {
+    for (returns, is_pruned) in [(false, false), (true, false), (false, true), (true, true)] {
         let mut machine = with_consumer(Some(KeyRole::Verifier), TOKENS);
         lose_instance(&mut machine);
         machine.ok(revoke_key(1, ReasonCode::KeyCompromise));
         acknowledge_as(&mut machine, &["b"]);
+        if is_pruned {
+            (1..=machine.state.revision()).for_each(|revision| machine.state.prune_event(revision));
+        }
         let findings = finding_texts(&machine, &[Kind::RevokedKeyTrusted]);
         assert!(findings.contains("instance `a`"), "{findings:?}");
         let is_outstanding = |machine: &Machine| {

@@ -91,11 +91,8 @@ impl<'a> Operator<'a> {
         // An admin's credential at an operator's target stays the admin's if its value was adopted, or if the target has
         // no admin secret with which the operator could replace the value anyway.
         let has_admin_value = || {
-            // Only a rotation sets `verified`, so a published version without it counts as adopted.
             let is_adopted = state.versions_of(&credential.name).any(|version| {
-                version.sealed.is_some()
-                    && version.verified.is_none()
-                    && version.state != VersionState::Prepared
+                version.sealed.is_some() && version.state != VersionState::Prepared && version.is_adopted()
             });
             state.credential_operator(&credential.name).is_none()
                 && state.target_operator(&credential.target).is_some()

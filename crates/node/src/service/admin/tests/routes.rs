@@ -6,7 +6,9 @@ mod secrets;
 mod teams;
 mod warnings;
 
-use estate::{Estate, OWN_SECRET, VAULT_TOKEN, by_label, key_target, login, ring, strings, subscriber};
+use estate::{
+    BILLING_PASSWORD, Estate, OWN_SECRET, VAULT_TOKEN, by_label, key_target, login, ring, strings, subscriber,
+};
 
 use super::*;
 
@@ -270,6 +272,39 @@ async fn an_operator_cannot_redirect_an_admins_credential_in_two_steps() {
         requests_before,
         "a refused request contacts nothing"
     );
+}
+
+#[tokio::test]
+async fn an_abort_does_not_give_an_operator_a_password_that_an_admin_has_adopted() {
+    let estate = Estate::start().await;
+    let own = vec![
+        estate.web_target("own", "mine", OWN_SECRET).into(),
+        estate.store("own-vault", "mine", OWN_SECRET).into(),
+    ];
+    estate.apply("operator", own).await.unwrap();
+    let user = ("mine".to_owned(), "ledger".to_owned());
+    estate.servers.lock().unwrap().passwords.insert(user, BILLING_PASSWORD.into());
+    let ledger = |stores| v1::Credential {
+        strategy: "alternating-users".into(),
+        usernames: vec!["ledger".into(), "ledger_b".into()],
+        ..login("ledger", "own", stores)
+    };
+    let adopted = v1::Credential { adopt_password: BILLING_PASSWORD.into(), ..ledger(&[]) };
+    estate.apply("admin", vec![adopted.into()]).await.unwrap();
+    let row = || {
+        estate.node.context.consensus.local().credentials().get(&"ledger".parse().unwrap()).unwrap().clone()
+    };
+
+    estate.start_rotation("operator", "ledger").await.unwrap();
+    estate.work(12).await;
+    assert_eq!(row().current, Some(2));
+    let abort = v1::AbortRotationRequest { id: row().rotation.unwrap().to_string(), reason: "test".into() };
+    estate.node.admin().abort_rotation(estate.node.request("operator", abort)).await.unwrap();
+    estate.work(12).await;
+    assert_eq!(row().current, Some(1));
+
+    let redirected = vec![ledger(&[("own-vault", "ledger")]).into()];
+    assert_refused(estate.apply("operator", redirected).await, "store `own-vault`");
 }
 
 #[tokio::test]
