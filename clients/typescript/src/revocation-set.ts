@@ -113,6 +113,7 @@ export class RevocationTable {
   #apply(event: Event, versions: Map<number, Standing>, version: number): void {
     switch (event.kind) {
       case "credential-rotated":
+      case "credential-restored":
         for (const [number, standing] of versions) {
           versions.set(number, standing === "active" ? "tainted" : standing);
         }
@@ -121,7 +122,6 @@ export class RevocationTable {
       case "credential-staged":
         versions.set(version, "tainted");
         break;
-      case "credential-restored":
       case "hold-lifted":
         versions.set(version, "active");
         break;

@@ -232,15 +232,16 @@ impl<H: ValueSink> FeedFollower<H> {
         client: &Client,
         feed: &mut Subscriber,
     ) -> Result<Vec<Update>, AgentError> {
-        let installed_version =
-            |name: &String| (name.clone(), self.sink.installed(name).map_or(0, |value| value.version));
+        let installed_version = |(name, work): (&String, &PendingWork)| {
+            (name.clone(), work.lowest_version_in_use(self.sink.installed(name).map(|value| value.version)))
+        };
         let rings: BTreeSet<String> = self
             .credentials
             .keys()
             .filter(|name| self.sink.installed_ring(name).is_some())
             .cloned()
             .collect();
-        let installed: BTreeMap<String, u32> = self.credentials.keys().map(installed_version).collect();
+        let installed: BTreeMap<String, u32> = self.credentials.iter().map(installed_version).collect();
         let mut buffered = Vec::new();
         let reconciliation = self.reconcile(client);
         tokio::pin!(reconciliation);

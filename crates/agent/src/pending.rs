@@ -67,6 +67,11 @@ impl PendingWork {
         Self { has_new_event: true, ..Self::default() }
     }
 
+    /// The lowest version that is installed or about to be. An abort returns to a lower one.
+    pub fn lowest_version_in_use(&self, installed: Option<u32>) -> u32 {
+        installed.map_or(0, |installed| self.current.map_or(installed, |current| current.min(installed)))
+    }
+
     /// Applies an event. `installed` is the installed version.
     pub fn observe(&mut self, event: &Event, installed: Option<u32>) {
         self.reset_retries();
@@ -284,5 +289,12 @@ mod tests {
     fn consecutive_revisions_merge_and_backoff_is_capped() {
         assert_eq!(to_ranges(&[1, 2, 3, 7, 9, 10].into()), [(1, 3), (7, 7), (9, 10)]);
         assert_eq!((backoff(1), backoff(60)), (RETRY_MIN, RETRY_MAX));
+    }
+
+    #[test]
+    fn the_version_that_an_abort_returns_to_counts_as_in_use() {
+        let aborted = pending_after(&[(EventKind::CredentialRotated, 2), (EventKind::CredentialRestored, 1)]);
+        assert_eq!(aborted.lowest_version_in_use(Some(2)), 1);
+        assert_eq!(pending_after(&[(EventKind::CredentialRotated, 2)]).lowest_version_in_use(Some(1)), 1);
     }
 }

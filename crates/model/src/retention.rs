@@ -168,7 +168,7 @@ impl State {
     fn has_trusted_key(&self, revocation: &Revocation) -> bool {
         self.level() >= Level::SIXTH
             && self
-                .versions_ended_by(revocation)
+                .keys_ended_by(revocation)
                 .into_iter()
                 .any(|it| self.verifiers_trusting(it).next().is_some())
     }

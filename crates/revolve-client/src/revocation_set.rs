@@ -133,15 +133,14 @@ impl RevocationSet {
         self.complete_up_to = event.revision;
         match event.kind() {
             EventKind::CredentialRotated => {
-                let versions = self.versions.entry(event.credential.clone()).or_default();
-                for standing in versions.values_mut().filter(|standing| **standing == Standing::Active) {
-                    *standing = Standing::Tainted;
-                }
+                self.taint_active_versions(&event.credential);
                 self.set(event, Standing::Active);
             }
-            EventKind::CredentialRestored | EventKind::HoldLifted => {
+            EventKind::CredentialRestored => {
+                self.taint_active_versions(&event.credential);
                 self.set_unless_revoked(event, Standing::Active);
             }
+            EventKind::HoldLifted => self.set_unless_revoked(event, Standing::Active),
             EventKind::CredentialRevoked if event.reason_code == HOLD => {
                 self.set_unless_revoked(event, Standing::Held);
             }
@@ -153,6 +152,13 @@ impl RevocationSet {
             // An event kind from a later protocol version revokes the version it names, to be safe.
             EventKind::Unspecified if event.version > 0 => self.set(event, Standing::Revoked),
             EventKind::Unspecified => {}
+        }
+    }
+
+    fn taint_active_versions(&mut self, credential: &str) {
+        let standings = self.versions.get_mut(credential).into_iter().flat_map(BTreeMap::values_mut);
+        for standing in standings.filter(|standing| **standing == Standing::Active) {
+            *standing = Standing::Tainted;
         }
     }
 
@@ -293,5 +299,13 @@ mod tests {
         set.observe(&Update::CaughtUp { revision: 5, at_ms: 0 });
         set.observe(&Update::CaughtUp { revision: 4, at_ms: 0 });
         assert_eq!(set.complete_up_to(), 5);
+    }
+
+    #[test]
+    fn an_abort_taints_the_version_that_it_replaces() {
+        let mut set = RevocationSet::new();
+        set.observe(&event(1, EventKind::CredentialRotated, 2, ""));
+        set.observe(&event(2, EventKind::CredentialRestored, 1, ""));
+        assert_eq!([1, 2].map(|it| set.standing("orders-db", it)), [Standing::Active, Standing::Tainted]);
     }
 }

@@ -239,14 +239,14 @@ def _parse_standing(state: str) -> Standing:
 
 def _apply_event(versions: dict[int, Standing], event: Event, version: int) -> dict[int, Standing]:
     """Return the versions of a credential after an event about one of them."""
-    if event.kind == "credential-rotated":
+    if event.kind in {"credential-rotated", "credential-restored"}:
         replaced: dict[int, Standing] = {
             number: "tainted" if standing == "active" else standing for number, standing in versions.items()
         }
         return {**replaced, version: "active"}
     if event.kind == "credential-staged":
         return {**versions, version: "tainted"}
-    if event.kind in {"credential-restored", "hold-lifted"}:
+    if event.kind == "hold-lifted":
         return {**versions, version: "active"}
     # Fail closed on any other kind of event, including one that only a newer server knows.
     is_held = event.kind == "credential-revoked" and event.reason_code == "hold"

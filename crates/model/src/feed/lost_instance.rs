@@ -10,7 +10,7 @@
 //! - `overlapMin` gives instances time to report a late failure. With it, an instance that disconnects after it has
 //!   acknowledged counts as lost at once, because it can no longer do that.
 
-use std::{cmp::Reverse, collections::BTreeSet};
+use std::{cell::LazyCell, cmp::Reverse, collections::BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -69,7 +69,9 @@ impl State {
         if consumer.lost_instances.is_empty() {
             return Vec::new();
         }
-        let Some(revision) = self.revocation_revision_of(version) else { return Vec::new() };
+        let Some(revision) = version.revoked_revision.filter(|at| self.revocation_at(*at).is_some()) else {
+            return Vec::new();
+        };
         let mut names = Vec::new();
         for (name, lost) in &consumer.lost_instances {
             let may_hold_key = (lost.credentials.is_empty()
@@ -99,11 +101,6 @@ impl State {
         row.is_some_and(RunningInstance::is_running)
     }
 
-    /// The event with which a revocation has ended a version.
-    fn revocation_revision_of(&self, version: &Version) -> Option<u64> {
-        version.revoked_revision.filter(|revision| self.revocation_at(*revision).is_some())
-    }
-
     /// The events for which it matters whether a lost instance of this consumer has enforced them.
     fn revisions_to_remember(
         &self,
@@ -111,10 +108,11 @@ impl State {
         announced: &[(u64, CredentialName, TargetName)],
     ) -> BTreeSet<u64> {
         let mut revisions = revisions_for(consumer, announced);
+        let revoked = LazyCell::new(|| self.revocation_revisions());
         for ring in self.credentials().values() {
             if consumer.holds_key_ring(ring) && self.has_key_ring(ring) {
-                revisions
-                    .extend(self.versions_of(&ring.name).filter_map(|it| self.revocation_revision_of(it)));
+                let ends = self.versions_of(&ring.name).filter_map(|it| it.revoked_revision);
+                revisions.extend(ends.filter(|revision| revoked.contains(revision)));
             }
         }
         revisions

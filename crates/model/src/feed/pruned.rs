@@ -33,13 +33,14 @@ impl State {
     /// Keeps the receipts above a missed revocation from growing with every event. `awaited` are those of open rotations.
     pub(super) fn compact_receipts(&self, consumer: &mut Consumer, awaited: impl Iterator<Item = u64>) {
         consumer.missed_revocations.retain(|revision| !consumer.enforced.contains(*revision));
-        if consumer.missed_revocations.is_empty() {
-            return;
-        }
+        let Some(&newest) = consumer.missed_revocations.last() else { return };
+        // If the list is full, any later gap may be a missed revocation.
+        let is_full = consumer.missed_revocations.len() >= caps::MAX_FAILED_RECEIPTS;
+        let last = if is_full { newest } else { self.history_starts_after() };
         let required = BTreeSet::from_iter(awaited.chain(consumer.missed_revocations.iter().copied()));
         let shared = [&mut consumer.received, &mut consumer.enforced];
         for receipts in shared.into_iter().chain(consumer.instance_enforced.values_mut()) {
-            receipts.close_gaps(self.history_starts_after(), &required);
+            receipts.close_gaps(last, &required);
         }
     }
 
@@ -52,8 +53,17 @@ impl State {
         }
     }
 
-    /// The versions that a revocation has ended, whether or not the feed still has its events.
-    pub(crate) fn versions_ended_by(&self, revocation: &Revocation) -> Vec<&Version> {
+    /// The versions of key rings that a revocation has ended.
+    pub(crate) fn keys_ended_by(&self, revocation: &Revocation) -> Vec<&Version> {
+        self.versions_ended_by(revocation, |name| self.is_key_ring(name))
+    }
+
+    /// The versions of the selected credentials that a revocation has ended, whether or not the feed still has its events.
+    pub(crate) fn versions_ended_by(
+        &self,
+        revocation: &Revocation,
+        is_selected: impl Fn(&CredentialName) -> bool,
+    ) -> Vec<&Version> {
         let events = revocation.revisions.iter().filter_map(|revision| self.events().get(revision));
         let mut names = BTreeSet::from_iter(events.filter_map(|event| match &event.about {
             EventSubject::Version { credential, .. } if event.kind == EventKind::CredentialRevoked => {
@@ -65,7 +75,8 @@ impl State {
             names.extend(self.credentials_named_by(&revocation.subject));
         }
         let revisions = BTreeSet::from_iter(&revocation.revisions);
-        let versions = names.into_iter().flat_map(|name| self.versions_of(name));
+        let versions =
+            names.into_iter().filter(|name| is_selected(name)).flat_map(|name| self.versions_of(name));
         versions.filter(|it| it.revoked_revision.is_some_and(|at| revisions.contains(&at))).collect()
     }
 

@@ -269,7 +269,7 @@ impl State {
     }
 
     /// The events that running rotations wait for. Consumers must acknowledge them even after they are pruned.
-    pub(super) fn awaited_announcements(&self) -> Vec<(u64, CredentialName, TargetName)> {
+    pub(crate) fn awaited_announcements(&self) -> Vec<(u64, CredentialName, TargetName)> {
         let announcement = |id: &RotationId| {
             let rotation = self.rotations().get(id)?;
             let credential = self.credentials().get(&rotation.credential)?;

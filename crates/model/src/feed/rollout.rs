@@ -158,6 +158,7 @@ impl State {
     #[must_use]
     pub fn is_lost_version(&self, name: &CredentialName, number: u32) -> bool {
         !self.versions().contains(&(name.clone(), number))
+            && !self.is_version_pruned(name, number)
             && self
                 .versions_of(name)
                 .any(|it| it.number < number && it.state.is_live() && !self.is_held(name, it.number))

@@ -59,7 +59,7 @@ impl<'a> FindingSearch<'a> {
 
     pub(super) fn revoked_keys_trusted(self) -> impl Iterator<Item = Finding> + 'a {
         let revoked = self.state.revocations().values().flat_map(move |revocation| {
-            self.state.versions_ended_by(revocation).into_iter().map(move |version| (version, revocation.at))
+            self.state.keys_ended_by(revocation).into_iter().map(move |version| (version, revocation.at))
         });
         revoked.filter_map(move |(version, since)| {
             let (credential, number) = (&version.credential, version.number);

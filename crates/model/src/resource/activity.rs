@@ -39,6 +39,9 @@ pub struct IdentityActivity {
     /// The other versions that people have read and that may still work, as (credential, person, version).
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
     pub also_read: BTreeSet<(CredentialName, String, u32)>,
+    /// For each credential that still had its original value when the owner changed, the departed owner who knew it.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub former_owners: BTreeMap<CredentialName, String>,
 }
 
 impl Row for IdentityActivity {

@@ -114,6 +114,9 @@ pub struct Consumer {
     /// The events of revocations that were pruned before it enforced them. Bounded.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub(crate) missed_revocations: BTreeSet<u64>,
+    /// The events of open rotations that its subscription came to cover later. They count as enforced, but prove nothing.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub(crate) skipped_announcements: BTreeSet<u64>,
 }
 
 impl Row for Consumer {
@@ -276,6 +279,7 @@ impl PutConsumer {
             lost_instances: BTreeMap::new(),
             unnamed_streams: UnnamedStreams::default(),
             missed_revocations: BTreeSet::new(),
+            skipped_announcements: BTreeSet::new(),
         }
     }
 
@@ -487,6 +491,15 @@ impl State {
         consumer.needs_snapshot = consumer.channel.has_server_cursor();
         if self.may_gain_earlier_events(&consumer.subscription, &subscription) {
             consumer.widened_at = self.revision();
+        }
+        if self.level() >= Level::SIXTH {
+            let skipped =
+                self.awaited_announcements().into_iter().filter(|(revision, credential, target)| {
+                    subscription.covers_credential(credential, target)
+                        && (!consumer.subscription.covers_credential(credential, target)
+                            || consumer.skipped_announcements.contains(revision))
+                });
+            consumer.skipped_announcements = skipped.map(|(revision, ..)| revision).collect();
         }
         consumer.subscription = subscription;
     }

@@ -428,6 +428,20 @@ impl State {
             );
             return refuse(Code::Immutable, message);
         }
+        if self.level() >= Level::SIXTH && old.target != command.target {
+            let mut versions = self.versions_of(name).filter(|it| it.state != VersionState::Destroyed);
+            if let Some(server) =
+                versions.find_map(|it| self.former_servers_of(&old.target, it.created).next())
+            {
+                let message = format!(
+                    "the former server `{}` of target `{target}` may still accept credential `{name}`: rotate it before \
+                     you change its target, or run `revolve target forget-old-servers {target} --reason REASON`",
+                    server.address,
+                    target = old.target
+                );
+                return refuse(Code::InUse, message);
+            }
+        }
         if gains_user && let Some(id) = old.rotation {
             let message = format!(
                 "credential `{name}` is being rotated by {id}: add the second user after its end, or abort it"

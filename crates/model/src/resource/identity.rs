@@ -224,6 +224,9 @@ impl Apply for PutIdentity {
                 hooks::announce(state, CoreEvent::AuthenticationNarrowed { identity: &self.name, actor });
             }
         }
+        if state.identities().get(&self.name).is_some_and(|old| old.owner != self.owner) {
+            state.remember_departed_owner(&self.name);
+        }
         state.write_identity(self.clone());
         Ok(CommandEffect::Changed)
     }

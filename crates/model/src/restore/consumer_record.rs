@@ -206,7 +206,15 @@ impl State {
             return version.clone();
         }
         let (credential, number) = key;
-        let previous_user = self.versions_of(credential).next_back().map(|version| version.principal.clone());
+        // The successor of an aborted version has that version's user again.
+        let current = self.credentials().get(credential).and_then(|it| it.current);
+        let was_aborted = |it: &Version| {
+            self.level() >= Level::SIXTH
+                && matches!(it.state, VersionState::Revoked | VersionState::Destroyed)
+                && current.is_some_and(|current| current < it.number)
+        };
+        let previous_user =
+            self.versions_of(credential).rfind(|it| !was_aborted(it)).map(|it| it.principal.clone());
         let strategy = self.credentials().get(credential).map(|credential| &credential.strategy);
         let version = Version {
             credential: credential.clone(),

@@ -3,7 +3,7 @@
 use super::{ReplaySummary, losses::issues_keys};
 use crate::{
     State,
-    feed::event::{ReasonCode, Revocation},
+    feed::event::{EventKind, EventSubject, ReasonCode, Revocation},
     hooks::{self, LeakSubject},
     ledger::LostSecret,
     level::Level,
@@ -124,12 +124,27 @@ impl State {
     pub(super) fn recall_lost_current_version(&mut self, name: &CredentialName) {
         let is_recalled = |it: &&Version| it.state == VersionState::Active && it.lost_as().is_some();
         let has_none = self.credentials().get(name).is_some_and(|it| it.current.is_none());
+        if !has_none {
+            return;
+        }
         let newest = self.versions_of(name).rfind(|it| it.state != VersionState::Prepared);
-        if let Some(number) = newest.filter(is_recalled).map(|it| it.number)
-            && has_none
-        {
+        let restored = || self.versions_of(name).rfind(is_recalled).filter(|it| self.was_last_restored(it));
+        if let Some(number) = newest.filter(is_recalled).or_else(restored).map(|it| it.number) {
             self.set_current_version(name, Some(number));
         }
+    }
+
+    /// Whether the credential's last publication was an abort that returned to this version.
+    fn was_last_restored(&self, version: &Version) -> bool {
+        let publications = self.events().values().filter_map(|event| match (&event.about, event.kind) {
+            (
+                EventSubject::Version { credential, version: number },
+                EventKind::CredentialRotated | EventKind::CredentialRestored,
+            ) if *credential == version.credential => Some((event.kind, *number)),
+            _ => None,
+        });
+        self.level() >= Level::SIXTH
+            && publications.last() == Some((EventKind::CredentialRestored, version.number))
     }
 
     /// Takes the current version's secret from the backup if an earlier restore has written it off. Any other lost version

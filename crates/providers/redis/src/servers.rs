@@ -8,7 +8,7 @@ use provider_sdk::{
     Fault, Login, Probe,
     network::{Endpoint, check_reachable, is_loopback},
 };
-use types::{caps, observation::FailureClass};
+use types::observation::FailureClass;
 
 use crate::session::RedisConnector;
 use crate::session::RedisSession;
@@ -137,7 +137,6 @@ impl RedisConnector {
                     next.push(other);
                 }
             }
-            next.truncate(caps::MAX_PLACES.saturating_sub(servers.len()));
         }
         remove_duplicate_addresses(&mut servers, self.servers());
         let is_declared = |server: &RedisServer| self.servers().contains(&server.endpoint);

@@ -212,7 +212,8 @@ pub(super) async fn confirm_before_returning(
     };
     // If the whole step timed out, nothing would show that the comparison is the cause, and nobody could override it.
     let compared = within_half_of_step(compare).await.flatten();
-    let override_step = format!("run `revolve rotation abort {}` to return anyway", rotation.credential);
+    let override_step =
+        format!("run `revolve rotation abort {} --reason REASON` to return anyway", rotation.credential);
     let (fault, reason) = match compared {
         Ok(differences) if differences.is_empty() => return None,
         Ok(differences) => {

@@ -445,3 +445,24 @@ fn a_full_fleet_refuses_another_program_without_renaming_the_sidecar() {
     machine.refused(Code::TooLong, connect(0, WEB));
     assert!(machine.state.instances().contains(&(name("edge"), "0".into())));
 }
+
+#[test]
+fn an_instance_that_is_evicted_from_a_full_fleet_counts_as_lost() {
+    let connect = |instance: usize, program| {
+        let reader = ReportInstance {
+            consumer: name("edge"),
+            instance: instance.to_string(),
+            credentials: Vec::new(),
+        };
+        ConnectInstance { reader, connection: STREAM, program, replays_feed: true }
+    };
+    let mut rollout = Rollout::serving(Machine::alternating(), 0, &[]);
+    for instance in 0..caps::MAX_INSTANCES {
+        // This skips the checks of the whole state that `ok` makes after each command.
+        let (at, command) = (rollout.machine.now, connect(instance, WEB).into());
+        rollout.machine.state.apply(&StampedCommand { at, actor: "edge".into(), command }).unwrap();
+    }
+    rollout.confirm(&["0"], false);
+    rollout.machine.ok(connect(caps::MAX_INSTANCES, WORKER));
+    assert!(rollout.machine.consumer("edge").lost_instances.contains_key("0"));
+}

@@ -4,14 +4,14 @@ use super::{
     Machine,
     access::token,
     findings::{finding_objects, findings_of},
-    machine::{adopt, alternating, credential, overlapping, schedule, sealed, single, target},
+    machine::{adopt, alternating, credential, identity, overlapping, schedule, sealed, single, target},
     name,
 };
 use crate::{
     access::{scope::ChangeScope, token::Role},
     command::{
-        AbortRotation, CloseFinding, ConfirmRestore, IssueToken, PauseSchedule, PutCredential, PutStore,
-        PutTarget, RaiseLevel, RecordDeparture, RecordSecretRead, ReleaseCredential, RemoveStore,
+        AbortRotation, CloseFinding, ConfirmRestore, IssueToken, PauseSchedule, PutCredential, PutIdentity,
+        PutStore, PutTarget, RaiseLevel, RecordDeparture, RecordSecretRead, ReleaseCredential, RemoveStore,
         RemoveTarget, ResumeSchedule,
     },
     finding::Kind,
@@ -102,6 +102,22 @@ fn an_aborted_rotation_does_not_change_what_an_owner_knows() {
             usize::from(is_adopted),
             "{strategy:?}"
         );
+    }
+}
+
+#[test]
+fn a_new_owner_does_not_end_what_the_former_one_knows() {
+    let mut never_rotated = Machine::with_target();
+    never_rotated.ok(RaiseLevel { to: Level::NEWEST });
+    never_rotated.ok(credential("orders-db", alternating()));
+    for (mut machine, rotations) in [(machine(), 1), (never_rotated, 2)] {
+        leave(&mut machine, "payments");
+        machine.ok(PutIdentity { owner: "ledger".into(), ..identity("orders") });
+        for _ in 0..rotations {
+            assert_eq!(exposed(&machine), ["credential/orders-db"]);
+            machine.run(machine.credential().rotation.unwrap());
+        }
+        assert_eq!(exposed(&machine), [""; 0]);
     }
 }
 

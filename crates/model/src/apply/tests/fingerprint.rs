@@ -3,9 +3,10 @@
 use super::{
     Machine,
     access::token,
+    findings::finding_objects,
     keys::sealed_under,
     lease,
-    machine::sealed,
+    machine::{adopt, credential, identity, revoke, sealed, single},
     name,
     workers::{backup, restored},
 };
@@ -15,13 +16,16 @@ use crate::{
     caps,
     cluster::key::FingerprintKey,
     command::{
-        AddFingerprintKey, AttachFingerprints, Command, IssueToken, PruneHistory, RaiseLevel, RefreshToken,
+        AddFingerprintKey, AdoptedSecret, AttachFingerprints, Command, IssueToken, PruneHistory,
+        PutCredential, RaiseLevel, RecordDeparture, RecordSecretRead, RefreshToken, ReleaseCredential,
         RevokeToken,
     },
     features::leaks::fingerprint::{
-        FingerprintedValue, LeakSubject, RemovedSubject, SubjectFingerprints,
+        EndedValue, FingerprintedValue, LeakSubject, RemovedSubject, SubjectFingerprints,
         ValueStatus::{self, Removed, Replaced, Stored},
     },
+    feed::event::{ReasonCode, RevocationSubject},
+    finding::Kind,
     level::Level,
     name::GrantId,
     outcome::CommandEffect,
@@ -228,4 +232,38 @@ fn stored_forms_keep_their_numbers_and_fields() {
         .chain([others, value(1).into()]);
     let lines: Vec<_> = encoded.map(|bytes| bytes.escape_ascii().to_string()).collect();
     insta::assert_snapshot!("stored-forms", lines.join("\n"));
+}
+
+fn adoption(identity: &str, version: u32) -> PutCredential {
+    let adopt = Some(AdoptedSecret { version, sealed: value(7), ..adopt(&single()) });
+    PutCredential { identity: name(identity), adopt, ..credential("orders-db", single()) }
+}
+
+fn with_adopted_value() -> Machine {
+    let mut machine = with_key(Machine::with_target());
+    machine.ok(RaiseLevel { to: Level::NEWEST });
+    machine.ok(adoption("orders", 1));
+    machine
+}
+
+#[test]
+fn readers_follow_a_value_to_another_identity() {
+    let mut machine = with_adopted_value();
+    let (credential, address) = (name("orders-db"), String::new());
+    machine.ok_by("ada", RecordSecretRead { credential, version: 1, reader: None, address });
+    machine.ok(ReleaseCredential { name: name("orders-db"), reason: "new identity".into() });
+    machine.ok(identity("billing"));
+    machine.ok(adoption("billing", 2));
+    machine.ok(RecordDeparture { owner: "ada".into(), has_left: true, reason: "left".into() });
+    assert_eq!(finding_objects(&machine, Kind::SecretExposed), ["credential/orders-db"]);
+}
+
+#[test]
+fn a_hold_outlives_a_release_and_its_event() {
+    let mut machine = with_adopted_value();
+    machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::Hold));
+    machine.state.prune_event(machine.state.revision());
+    machine.ok(ReleaseCredential { name: name("orders-db"), reason: "moved".into() });
+    let found = machine.state.find_ended_values([Some(&value(7))]);
+    assert_eq!(found, [Some(EndedValue::Revoked("orders-db@1".into()))]);
 }

@@ -2,12 +2,13 @@
 
 use super::{
     Machine,
-    machine::{sealed, target},
+    machine::{alternating, credential, sealed, target},
     name,
 };
 use crate::{
-    command::{ForgetOldServers, PutTarget, RaiseLevel},
+    command::{ForgetOldServers, PutCredential, PutTarget, RaiseLevel},
     level::Level,
+    refusal::Code,
     time::Span,
 };
 
@@ -42,4 +43,16 @@ fn an_old_server_is_kept_for_the_logins_that_existed_there_until_it_is_forgotten
     );
     machine.ok(ForgetOldServers { name: name("db"), reason: "it was shut down".into() });
     assert_eq!(former_servers(&machine, 1), []);
+}
+
+#[test]
+fn a_credential_does_not_leave_its_former_servers_behind() {
+    let mut machine = Machine::alternating();
+    machine.ok(RaiseLevel { to: Level::NEWEST });
+    declare_at(&mut machine, "new.internal");
+    machine.ok(PutTarget { params: [("host".into(), "new.internal".into())].into(), ..target("db2") });
+    let moved = || PutCredential { target: name("db2"), ..credential("orders-db", alternating()) };
+    machine.refused(Code::InUse, moved());
+    machine.ok(ForgetOldServers { name: name("db"), reason: "shut down".into() });
+    machine.ok(moved());
 }

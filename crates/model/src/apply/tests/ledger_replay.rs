@@ -370,3 +370,45 @@ fn a_person_still_knows_what_they_read_after_the_backup() {
         assert_eq!(findings_of(&machine, Kind::SecretExposed).len(), 1, "leaves first: {leaves_first}");
     }
 }
+
+pub(super) fn publish_and_abort(machine: &mut Machine) {
+    let id = verify_candidate(machine);
+    machine.perform(id, &[Step::Publish]);
+    machine.ok(AbortRotation { id, reason: "broken".into() });
+    machine.run(id);
+    machine.wait_until(machine.rotation(id).drain_until.unwrap());
+    machine.run(id);
+    assert_eq!(machine.stage(id), RotationStage::Aborted);
+}
+
+#[test]
+fn a_version_that_only_a_consumer_knows_reuses_the_user_of_an_aborted_one() {
+    let mut machine = start(alternating());
+    publish_and_abort(&mut machine);
+    let mut backup = back_up(&mut machine);
+    let id = machine.trigger();
+    finish(&mut machine, id);
+    let mut consumer_records = crate::ledger::FeedRecord::default();
+    for event in machine.state.events().values() {
+        consumer_records.add_event(event.clone()).unwrap();
+    }
+    let params = RestoreParams { consumer_records, ..super::restore_params(machine.now) };
+    backup.restore(std::iter::empty::<Result<LedgerEntry, LedgerChainError>>(), &params).unwrap();
+    machine.state = backup;
+    assert_eq!(machine.version(3).principal, "orders_b");
+}
+
+#[test]
+fn a_newer_backup_recovers_the_version_that_an_abort_has_returned_to() {
+    let mut machine = start(alternating());
+    let older = back_up(&mut machine);
+    let id = machine.trigger();
+    finish(&mut machine, id);
+    publish_and_abort(&mut machine);
+    let ledger = machine.state.drain_ledger();
+    let newer = machine.state.clone();
+    replay(&mut machine, older, &ledger);
+    restore(&mut machine, newer);
+    assert_eq!(machine.credential().current, Some(2));
+    assert!(machine.version(2).sealed.is_some());
+}

@@ -266,3 +266,18 @@ fn a_revoked_login_that_still_works_and_a_failed_replacement_are_findings() {
     machine.run(id);
     assert_eq!(finding_texts(&machine, Kind::ReplacementMissing).len(), 0);
 }
+
+#[test]
+fn an_unreachable_place_beyond_the_limit_keeps_the_retirement_pending() {
+    let mut machine = machine(overlapping());
+    machine.ok(revoke(RevocationSubject::Credential(name("orders-db")), ReasonCode::KeyCompromise));
+    let id = machine.credential().rotation.unwrap();
+    machine.perform(id, &[Step::Retire, Step::Sever]);
+    let hosts = Vec::from_iter((0..crate::caps::MAX_PLACES).map(|it| format!("host-{it}")));
+    let mut places = Vec::from_iter(hosts.iter().map(|it| (it.as_str(), PlaceStatus::Refused)));
+    places.push(("former", PlaceStatus::NotReached));
+    machine.attempt(Job::Rotation(id), Step::ProveRefused, observed(&places));
+    assert_eq!(machine.version(1).refused, None);
+    machine.perform(id, &RENEWAL);
+    assert!(finding_texts(&machine, Kind::EndOutstanding)[0].contains("former: no answer"));
+}

@@ -351,3 +351,15 @@ fn pruned_rows_keep_their_number_and_fields() {
     assert_eq!(kinds.map(|kind| encode(&kind)), [vec![0, 1, b'c'], vec![1], vec![2], vec![3]]);
     assert_eq!(PrunedRows::TAG, 210);
 }
+
+#[test]
+fn a_pruned_aborted_version_is_not_lost() {
+    let mut machine = Machine::alternating();
+    machine.ok(RaiseLevel { to: Level::NEWEST });
+    for _ in 0..ROTATIONS {
+        super::ledger_replay::publish_and_abort(&mut machine);
+    }
+    machine.prune_after(caps::HISTORY_RETENTION);
+    assert!(machine.missing_versions().contains(&2));
+    assert!(!machine.state.is_lost_version(&name("orders-db"), 2));
+}

@@ -1,15 +1,18 @@
 //! How long the readers of a store get to switch, and which consumers represent them.
 
 use super::{
-    machine::{consumer, name, schedule},
+    machine::{Machine, consumer, name, schedule, target},
     overlap_watch::{OVERLAP, acknowledge, idle, in_overlap, in_overlap_of, watch_for, with_store},
 };
 use crate::{
-    command::{AbortRotation, PutSchedule, RecordSecretRead, TriggerSchedule, WaiveReceipt},
+    command::{
+        AbortRotation, PutConsumer, PutSchedule, RaiseLevel, RecordSecretRead, StampedCommand,
+        TriggerSchedule, WaiveReceipt,
+    },
     level::Level,
     process::{attempt::Step, rotation::RotationStage},
     refusal::Code,
-    resource::schedule::OverlapEndAction,
+    resource::{consumer::Subscription, schedule::OverlapEndAction},
     time::Span,
     timing::Timing,
 };
@@ -108,5 +111,43 @@ fn only_a_consumer_that_acknowledges_represents_the_readers_of_a_store() {
         assert_eq!(machine.stage(id), RotationStage::Drain, "{is_aborted}, {is_late}");
         watch_for(&mut machine, id, OVERLAP, &idle());
         assert_eq!(machine.stage(id), RotationStage::Retire, "{is_aborted}, {is_late}");
+    }
+}
+
+#[test]
+fn the_last_of_very_many_readers_does_not_represent_the_readers_of_a_store() {
+    let mut machine = with_store(OVERLAP, Span(0), Level::SIXTH, OverlapEndAction::Hold);
+    let last = crate::caps::MAX_LIST_ENTRIES;
+    for number in 0..=last {
+        let reader = format!("app-{number}");
+        let read = RecordSecretRead {
+            credential: name("orders-db"),
+            version: 1,
+            reader: Some(name(&reader)),
+            address: String::new(),
+        };
+        for command in [consumer(&reader, number == last).into(), read.into()] {
+            machine.state.apply(&StampedCommand { at: machine.now, actor: "alice".into(), command }).unwrap();
+        }
+    }
+    let id = machine.trigger();
+    machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
+    assert!(machine.state.gives_store_readers_full_overlap(&machine.rotation(id)));
+}
+
+#[test]
+fn a_subscription_that_grows_during_the_overlap_is_no_acknowledgement() {
+    let mut without_store = Machine::alternating();
+    without_store.ok(RaiseLevel { to: Level::NEWEST });
+    for mut machine in [without_store, with_store(OVERLAP, Span(0), Level::NEWEST, OverlapEndAction::Hold)] {
+        machine.ok(target("other"));
+        let subscription = Subscription { targets: [name("other")].into(), ..Subscription::default() };
+        machine.ok(PutConsumer { subscription, ..consumer("edge", true) });
+        let id = machine.trigger();
+        machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
+        machine.ok(consumer("edge", true));
+        assert!(!machine.rotation(id).is_acknowledged);
+        watch_for(&mut machine, id, Span(OVERLAP.0 / 2), &idle());
+        assert_eq!(machine.stage(id), RotationStage::Drain);
     }
 }

@@ -314,7 +314,7 @@ impl State {
             EventSubject::Grant(id) => LeakSubject::Grant(*id),
         });
         let is_pruned = |it: &&Version| it.revoked_revision.is_some_and(|at| !self.events().contains(&at));
-        let pruned = self.versions_ended_by(revocation).into_iter().filter(is_pruned);
+        let pruned = self.versions_ended_by(revocation, |_| true).into_iter().filter(is_pruned);
         let subjects =
             announced.chain(pruned.map(|it| LeakSubject::Version(it.credential.clone(), it.number)));
         subjects.flat_map(|subject| self.listeners_accepting(&subject)).collect()

@@ -10,6 +10,8 @@
 //! - The secrets of targets and stores are only reported: those that the person supplied until they are replaced, and those
 //!   with an unknown supplier once, at the departure.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -20,7 +22,7 @@ use crate::{
     features::people::{directory::is_same_name, leaver::DepartedPerson},
     finding::Kind,
     level::Level,
-    name::{CredentialName, TokenName},
+    name::{CredentialName, IdentityName, TokenName},
     note::{Note, note},
     outcome::{CommandEffect, CommandOutcome},
     process::{
@@ -348,17 +350,35 @@ impl State {
         }
         let live = self.departed_readers(credential).filter(|(version, _)| version.state.is_live());
         let reader = live.map(|(_, departure)| departure).min_by_key(|departure| departure.at);
-        reader.or_else(|| {
-            let owner =
-                self.departures().get(&self.identities().get(&credential.identity)?.owner.to_lowercase())?;
-            let is_adopted = self.versions_of(&credential.name).any(|version| {
-                version.is_adopted() && matches!(version.state, VersionState::Active | VersionState::Tainted)
-            });
-            let was_never_rotated = self
-                .versions_of(&credential.name)
-                .all(|version| version.verified.is_none() && version.revoked_revision.is_none());
-            (is_adopted || was_never_rotated || self.has_unrotated_user(credential)).then_some(owner)
-        })
+        reader.or_else(|| self.departures().get(&self.exposing_owner(credential)?))
+    }
+
+    /// The present or former owner who has left, if the credential still has a value from before Revolve managed it.
+    fn exposing_owner(&self, credential: &Credential) -> Option<String> {
+        let present = self.identities().get(&credential.identity)?.owner.to_lowercase();
+        let activity = self.identity_activities().get(&credential.identity);
+        let former = activity.and_then(|it| it.former_owners.get(&credential.name)).cloned();
+        let owner = former.into_iter().chain([present]).find(|it| self.departures().contains(it))?;
+        let is_adopted = self.versions_of(&credential.name).any(|version| {
+            version.is_adopted() && matches!(version.state, VersionState::Active | VersionState::Tainted)
+        });
+        let was_never_rotated = self
+            .versions_of(&credential.name)
+            .all(|version| version.verified.is_none() && version.revoked_revision.is_none());
+        (is_adopted || was_never_rotated || self.has_unrotated_user(credential)).then_some(owner)
+    }
+
+    /// Must be called before an identity gets another owner, which does not change what the departed one knows.
+    pub(crate) fn remember_departed_owner(&mut self, identity: &IdentityName) {
+        if self.level() < Level::SIXTH || self.departures().is_empty() {
+            return;
+        }
+        let credentials = self.index.credentials_of(identity).filter_map(|name| self.credentials().get(name));
+        let known: BTreeMap<_, _> =
+            credentials.filter_map(|it| Some((it.name.clone(), self.exposing_owner(it)?))).collect();
+        if !known.is_empty() {
+            self.update_activity(identity, |activity| activity.former_owners = known);
+        }
     }
 
     /// The versions that people who have left have read, each with the departure.

@@ -378,7 +378,11 @@ impl State {
         }
         let status = InstanceStatus::new(self.now(), self.is_rolling_out(consumer));
         if let Some(evicted) = self.instance_to_evict(&key.0)? {
-            self.release_instances(&key.0, &[(evicted, true)]);
+            let gone = (key.0.clone(), evicted);
+            if let Some(lost) = self.to_lost_instance(&gone) {
+                self.record_lost_instance(&gone, lost);
+            }
+            self.release_instances(&key.0, &[(gone.1, true)]);
         }
         self.refresh_instance(key.clone(), Vec::new());
         self.feed.instances.update(key, |row| row.status = status);

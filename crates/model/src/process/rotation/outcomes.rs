@@ -192,7 +192,7 @@ impl State {
                 self.set_placeholder(&rotation.credential, Some(key.clone()));
             }
             StepOutcome::Unfinished(UnfinishedStep::Irreversible) => {
-                rotation.reverting = None;
+                (rotation.reverting, rotation.is_rollback_forced) = (None, false);
                 self.report_failed_rollback(rotation);
             }
             StepOutcome::Unfinished(UnfinishedStep::OtherRights { difference }) => {

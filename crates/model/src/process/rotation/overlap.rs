@@ -371,7 +371,7 @@ impl State {
             self.may_use_aborted_version(credential, rotation)
                 || self.removed_stores(rotation).next().is_some()
         } else {
-            self.required_consumers_of(rotation).next().is_none()
+            self.required_consumers_of(rotation).all(|it| has_skipped(it, rotation))
         }
     }
 
@@ -382,9 +382,10 @@ impl State {
         if rotation.overlap_min > Span(0) || !self.protects_store_readers(rotation) {
             return false;
         }
-        // A consumer that was declared later, or is waived, never confirms that anyone has switched.
+        // A consumer that was declared or has subscribed later, or is waived, never confirms that anyone has switched.
         let will_confirm = |consumer: &Consumer| {
             rotation.published_revision.is_none_or(|it| it > consumer.since && !consumer.waived.contains(&it))
+                && !has_skipped(consumer, rotation)
         };
         (rotation.is_reverted() || self.required_consumers_of(rotation).next().is_some())
             && !self.representatives_of_store_readers(credential).any(will_confirm)
@@ -543,4 +544,9 @@ fn end_of_overlap(
         (false, _) => note!(AcknowledgementsMissing, missing.join(", ")),
     };
     (event, note!(OverlapExpired, reason, verdict))
+}
+
+/// Whether the consumer has subscribed to the credential only after the new version was announced.
+fn has_skipped(consumer: &Consumer, rotation: &Rotation) -> bool {
+    rotation.published_revision.is_some_and(|it| consumer.skipped_announcements.contains(&it))
 }

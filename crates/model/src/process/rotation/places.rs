@@ -4,6 +4,7 @@ use super::{Rotation, RotationOrder, RotationStage};
 use crate::{
     State, caps,
     evidence::RefusalControl,
+    level::Level,
     process::attempt::{PlaceObservation, PlaceStatus, StepOutcome, VersionObservation},
     resource::credential::Version,
     time::Time,
@@ -52,10 +53,12 @@ impl State {
         if rotation.stage != RotationStage::Verify {
             self.save_acceptance_times(rotation);
         }
+        let is_sorted = self.level() >= Level::SIXTH && places.len() > caps::MAX_PLACES;
         self.update_versions(rotation, tested_versions(rotation), |version| {
             // The rotation may go on for other versions, and no longer tests a destroyed one.
             if !version.is_destroyed() {
-                replace_places(version, places, rotation.stage, now);
+                let sorted = is_sorted.then(|| doubtful_first(version, places));
+                replace_places(version, sorted.as_deref().unwrap_or(places), rotation.stage, now);
             }
         });
         // The proof has logged in with the current version as a control. Some targets report that as a use, so `verified`
@@ -82,6 +85,21 @@ impl State {
             }
         }
     }
+}
+
+/// Only the first places are stored, so those that keep a retirement pending must not come last.
+fn doubtful_first(version: &Version, places: &[VersionObservation]) -> Vec<VersionObservation> {
+    let mut sorted = Vec::from_iter(places.iter().filter(|it| it.version == version.number).cloned());
+    if sorted.len() > caps::MAX_PLACES {
+        sorted.sort_by_key(|VersionObservation { observation, .. }| {
+            let was_missed = version.unreachable_places().any(|it| it.place == observation.place);
+            (
+                observation.found == PlaceStatus::Refused && !was_missed,
+                observation.found == PlaceStatus::Works,
+            )
+        });
+    }
+    sorted
 }
 
 /// Replaces the test results of `version` with its entries in `places`. If `now` is `None`, they get no timestamps.

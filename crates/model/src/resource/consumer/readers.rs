@@ -192,7 +192,12 @@ impl State {
         let (owner, instances) = (consumer.owner.clone(), self.instance_count(consumer).max(1));
         let mut readers = self.readers().get(name).cloned().unwrap_or_default();
         readers.consumers.retain(|consumer, _| self.consumers().contains(consumer));
-        if readers.consumers.len() >= caps::MAX_LIST_ENTRIES && !readers.consumers.contains_key(reader) {
+        // A required consumer that is not known as a reader is taken to represent the readers of a store.
+        let is_needed = consumer.required && self.level() >= Level::SIXTH;
+        if readers.consumers.len() >= caps::MAX_LIST_ENTRIES
+            && !readers.consumers.contains_key(reader)
+            && !is_needed
+        {
             return;
         }
         let addresses = readers.consumers.entry(reader.clone()).or_default();

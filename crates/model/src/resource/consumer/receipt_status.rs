@@ -1,7 +1,7 @@
 //! How far a consumer has come with one event.
 
 use super::Consumer;
-use crate::State;
+use crate::{State, feed::event::EventSubject};
 
 /// Ordered from worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,7 +44,14 @@ impl State {
         if consumer.lost_instances.is_empty() {
             return false;
         }
-        self.revocation_at(revision).into_iter().flat_map(|it| self.versions_ended_by(it)).any(|version| {
+        let versions = match self.events().get(&revision).map(|event| &event.about) {
+            Some(EventSubject::Version { credential, version }) => {
+                Vec::from_iter(self.versions().get(&(credential.clone(), *version)))
+            }
+            Some(EventSubject::Grant(_)) => Vec::new(),
+            None => self.revocation_at(revision).map(|it| self.keys_ended_by(it)).unwrap_or_default(),
+        };
+        versions.into_iter().any(|version| {
             version.revoked_revision == Some(revision)
                 && !self.lost_instances_trusting(consumer, version).is_empty()
                 && self.verifiers_trusting(version).any(|it| it.name == consumer.name)

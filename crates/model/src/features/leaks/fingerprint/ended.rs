@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::LeakSubject;
 use crate::{
     State,
-    feed::event::EventSubject,
+    feed::event::{EventSubject, RevocationSubject},
     level::Level,
     resource::credential::{PutCredential, Version},
     sealed::Ciphertext,
@@ -58,9 +58,14 @@ impl State {
             return;
         }
         let Some(adopt) = &put.adopt else { return };
-        let Some(activity) = self.identity_activities().get(&put.identity) else { return };
-        let latest = activity.read_by.get(&put.name).into_iter().flatten();
-        let earlier = activity.also_read.iter().filter(|(name, ..)| *name == put.name);
+        // A release is the only way to move a credential to another identity.
+        let activities = if self.level() >= Level::SIXTH && adopt.version > 1 {
+            Vec::from_iter(self.identity_activities().values())
+        } else {
+            Vec::from_iter(self.identity_activities().get(&put.identity))
+        };
+        let latest = activities.iter().filter_map(|it| it.read_by.get(&put.name)).flatten();
+        let earlier = activities.iter().flat_map(|it| &it.also_read).filter(|(name, ..)| *name == put.name);
         let has_same_value = |number: u32| {
             let known = self.fingerprints().get(&LeakSubject::Version(put.name.clone(), number));
             known.is_some_and(|row| adopt.sealed.fingerprints().any(|value| row.values.contains(&value)))
@@ -73,7 +78,7 @@ impl State {
         }
     }
 
-    fn revocation_revisions(&self) -> BTreeSet<u64> {
+    pub(crate) fn revocation_revisions(&self) -> BTreeSet<u64> {
         self.revocations().values().flat_map(|revocation| &revocation.revisions).copied().collect()
     }
 
@@ -93,9 +98,21 @@ impl State {
             self.active_holds().flat_map(|hold| &hold.revisions).filter_map(|at| self.events().get(at));
         if version.revoked_revision.is_some_and(|at| revocations.contains(&at))
             || held.any(|event| event.about == about)
+            || (version.revoked_revision.is_none()
+                && self.active_holds().any(|it| names_version(&it.subject, version)))
         {
             return Some(EndedValue::Revoked(name()));
         }
         (version.revoked_revision.is_some() || version.refused.is_some()).then(|| EndedValue::Retired(name()))
+    }
+}
+
+/// Whether the subject covers a version without reference to its credential's declaration, which may be gone.
+fn names_version(subject: &RevocationSubject, version: &Version) -> bool {
+    match subject {
+        RevocationSubject::Version(name, number) => *name == version.credential && *number == version.number,
+        RevocationSubject::Credential(name) => *name == version.credential,
+        RevocationSubject::Credentials(names) => names.contains(&version.credential),
+        RevocationSubject::Identity(_) | RevocationSubject::Grant(_) => false,
     }
 }
