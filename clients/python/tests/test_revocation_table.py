@@ -62,6 +62,13 @@ def test_a_snapshot_does_not_bring_back_a_revoked_version() -> None:
         assert not table.is_revoked("orders-db", 3)
 
 
+def test_an_abort_taints_the_version_that_it_replaces() -> None:
+    table = RevocationTable()
+    table.observe(event("credential-rotated", 2))
+    table.observe(event("credential-restored", 1))
+    assert [table.standing("orders-db", version) for version in (1, 2)] == ["active", "tainted"]
+
+
 def test_only_a_new_value_makes_a_revoked_number_valid_again() -> None:
     restored = Snapshot(revision=9, versions=(Version(credential="orders-db", version=1, state="active"),))
     updates: list[Event | Snapshot] = [

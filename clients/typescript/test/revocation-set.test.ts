@@ -27,6 +27,12 @@ test("a rotation leaves the old version valid until it is revoked", async () => 
   assert.deepEqual([later.isRevoked("orders-db", 1), later.isRevoked("orders-db", 2)], [true, false]);
 });
 
+test("an abort taints the version that it replaces", async () => {
+  const rotated = { kind: "credential-rotated", version: 2 } as const;
+  const set = await setAfter([rotated, { kind: "credential-restored", version: 1 }]);
+  assert.deepEqual([set.standing("orders-db", 1), set.standing("orders-db", 2)], ["active", "tainted"]);
+});
+
 test("a hold can be lifted", async () => {
   const hold = { kind: "credential-revoked", version: 1, reasonCode: "hold" } as const;
   assert.equal((await setAfter([hold])).standing("orders-db", 1), "held");

@@ -202,7 +202,11 @@ impl State {
         }
     }
 
-    fn update_activity(&mut self, name: &IdentityName, change: impl FnOnce(&mut IdentityActivity)) {
+    pub(crate) fn update_activity(
+        &mut self,
+        name: &IdentityName,
+        change: impl FnOnce(&mut IdentityActivity),
+    ) {
         let mut activity = self.identity_activity(name);
         change(&mut activity);
         self.write_activity(name, Some(activity));

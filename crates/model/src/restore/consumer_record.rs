@@ -7,6 +7,7 @@ use crate::{
     State,
     feed::event::{Event, EventKind, EventSubject, ReasonCode, Revocation, RevocationSubject},
     ledger::{FeedRecord, RecordedSnapshot, RecordedState},
+    level::Level,
     name::{CredentialName, GrantId, RevocationId},
     note::note,
     process::grant::{GrantEnd, GrantEvent, transition},

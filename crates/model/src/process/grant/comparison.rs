@@ -200,7 +200,7 @@ impl State {
 
     /// Whether a rotation has installed a value for this login since the grant was requested, or may be doing so now.
     fn was_rotated_during(&self, grant: &Grant, login: &str) -> bool {
-        let mut versions =
+        let versions =
             self.managing_credential(grant, login).into_iter().flat_map(|name| self.versions_of(name));
         // The rotation of another user, or its abort, also tests this login, but does not change it.
         let was_only_tested = |version: &Version| {
