@@ -110,6 +110,9 @@ pub(crate) enum CoreEvent<'a> {
         template: &'a LeaseTemplate,
         actor: &'a str,
     },
+    /// The identity still has its previous owner.
+    OwnerChanging(&'a IdentityName),
+    /// A rotation has settled, or an abort has ended that another rotation has to follow.
     RotationSettled(&'a CredentialName),
     RevocationWritten(&'a Revocation),
     /// `leases` were open before the revocation.
@@ -186,6 +189,7 @@ pub(crate) fn announce(state: &mut State, event: CoreEvent<'_>) {
             template.revoke_leases_outside_gates(state, actor);
         }
         CoreEvent::ScheduleResumed(credential) => state.rotate_after_pause(credential),
+        CoreEvent::OwnerChanging(identity) => state.remember_departed_owner(identity),
         CoreEvent::RotationSettled(credential) => state.rotate_if_exposed(credential),
         CoreEvent::RevocationWritten(revocation) => state.end_fixed_passwords(revocation),
         CoreEvent::IdentityRevoked { identity, leases } => after_identity_revoked(state, identity, leases),

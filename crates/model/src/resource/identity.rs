@@ -225,7 +225,7 @@ impl Apply for PutIdentity {
             }
         }
         if state.identities().get(&self.name).is_some_and(|old| old.owner != self.owner) {
-            state.remember_departed_owner(&self.name);
+            hooks::announce(state, CoreEvent::OwnerChanging(&self.name));
         }
         state.write_identity(self.clone());
         Ok(CommandEffect::Changed)

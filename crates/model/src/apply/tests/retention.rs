@@ -2,15 +2,15 @@
 
 use super::{
     findings::finding_objects,
-    machine::{Machine, adopt, consumer, credential, name, revoke, single},
+    machine::{Machine, adopt, consumer, credential, name, revoke, schedule, single},
 };
 use crate::{
     RestoreParams, State,
     access::token::{Role, TokenTerms},
     caps,
     command::{
-        AdoptedSecret, ConfirmRestore, IssueToken, LiftRevocation, PruneHistory, PutCredential, RaiseLevel,
-        Receipt, RecoverAdmin, ReleaseCredential, RemoveSchedule, RevokeToken,
+        AdoptedSecret, ConfirmRestore, IssueToken, LiftRevocation, PruneHistory, PutCredential, PutSchedule,
+        RaiseLevel, Receipt, RecoverAdmin, ReleaseCredential, RemoveSchedule, RevokeToken,
     },
     feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
@@ -22,6 +22,7 @@ use crate::{
     resource::credential::{Version, VersionState},
     retention::{HistoryKind, PrunedRows},
     time::Span,
+    timing::Timing,
 };
 
 /// Enough rotations for the versions 2 to 6 to be beyond those that are always kept.
@@ -356,6 +357,8 @@ fn pruned_rows_keep_their_number_and_fields() {
 fn a_pruned_aborted_version_is_not_lost() {
     let mut machine = Machine::alternating();
     machine.ok(RaiseLevel { to: Level::NEWEST });
+    let timing = Timing::Every { period: Span::days(365), phase: Span(0) };
+    machine.ok(PutSchedule { timing, ..schedule("nightly", "orders-db") });
     for _ in 0..ROTATIONS {
         super::ledger_replay::publish_and_abort(&mut machine);
     }
