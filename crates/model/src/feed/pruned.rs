@@ -44,6 +44,11 @@ impl State {
         }
     }
 
+    /// The events of all revocations.
+    pub(crate) fn revocation_revisions(&self) -> BTreeSet<u64> {
+        self.revocations().values().flat_map(|revocation| &revocation.revisions).copied().collect()
+    }
+
     /// The revocation that an event belongs to.
     pub(crate) fn revocation_at(&self, revision: u64) -> Option<&Revocation> {
         match self.events().get(&revision) {

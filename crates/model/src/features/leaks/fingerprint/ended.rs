@@ -78,10 +78,6 @@ impl State {
         }
     }
 
-    pub(crate) fn revocation_revisions(&self) -> BTreeSet<u64> {
-        self.revocations().values().flat_map(|revocation| &revocation.revisions).copied().collect()
-    }
-
     fn end_of(&self, subject: &LeakSubject, revocations: &BTreeSet<u64>) -> Option<EndedValue> {
         let (credential, number) = match subject {
             LeakSubject::Version(credential, number) => (credential, *number),
