@@ -136,7 +136,7 @@ impl State {
 
     /// Whether the credential's last publication was an abort that returned to this version.
     fn was_last_restored(&self, version: &Version) -> bool {
-        let publications = self.events().values().filter_map(|event| match (&event.about, event.kind) {
+        let mut publications = self.events().values().filter_map(|event| match (&event.about, event.kind) {
             (
                 EventSubject::Version { credential, version: number },
                 EventKind::CredentialRotated | EventKind::CredentialRestored,
@@ -144,7 +144,7 @@ impl State {
             _ => None,
         });
         self.level() >= Level::SIXTH
-            && publications.last() == Some((EventKind::CredentialRestored, version.number))
+            && publications.next_back() == Some((EventKind::CredentialRestored, version.number))
     }
 
     /// Takes the current version's secret from the backup if an earlier restore has written it off. Any other lost version
