@@ -134,8 +134,8 @@ impl State {
         (!has_live_version && self.is_locked(identity)).then_some(identity)
     }
 
-    /// Starts a new version if the lock revoked the last one. A credential that was revoked before the lock stays
-    /// revoked.
+    /// Starts a new version if the lock revoked the last one or cancelled its replacement. A credential that was
+    /// withdrawn before the lock stays so.
     fn rotate_after_unlock(&mut self, credential: &CredentialName, locked_at: Time) {
         let rotation = self.credentials().get(credential).and_then(|credential| credential.rotation);
         // After an abort, the newest version is not the last one that was revoked.
@@ -143,7 +143,9 @@ impl State {
         let revoked_at =
             self.versions_of(credential).rev().take(considered).filter_map(|it| it.revoked).max();
         let has_live_version = self.versions_of(credential).any(|version| version.state.is_live());
-        if has_live_version || revoked_at.is_none_or(|at| at < locked_at) {
+        if has_live_version
+            || !(revoked_at >= Some(locked_at) || self.was_replacement_due(credential, locked_at))
+        {
             return;
         }
         match rotation {

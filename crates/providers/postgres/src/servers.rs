@@ -56,7 +56,7 @@ pub struct DiscoveredStandbys {
 }
 
 /// The standbys that a server reports.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct ReportedStandbys {
     addresses: Vec<Option<IpAddr>>,
     /// Names of Amazon Aurora readers, which report no address.
@@ -92,12 +92,28 @@ impl DiscoveredStandbys {
 }
 
 impl PostgresProvider {
-    /// Discovers the undeclared standbys of the primary and of the declared standbys.
+    /// Discovers the undeclared standbys of the primary and of every standby at which Revolve may log in.
     pub async fn discover_standbys(&self) -> Result<DiscoveredStandbys, Fault> {
         let topology = self.topology(SessionSource::Cached).await;
         let mut reported = query_standbys(&topology.primary()?.session).await?;
         reported.addresses.extend_from_slice(&topology.cascading_addresses);
-        Ok(find_undeclared(&topology, reported).await)
+        let mut asked = BTreeSet::new();
+        loop {
+            let discovered = find_undeclared(&topology, reported.clone()).await;
+            let unasked =
+                Vec::from_iter(discovered.trusted.iter().filter(|it| asked.insert(it.place_name())));
+            // A standby that does not respond is reported by the step that needs it.
+            let further = join_all(unasked.into_iter().map(|server| self.query_standbys_of(server))).await;
+            let further = Vec::from_iter(further.into_iter().flatten().flat_map(|it| it.addresses));
+            if further.is_empty() {
+                return Ok(discovered);
+            }
+            reported.addresses.extend(further);
+        }
+    }
+
+    async fn query_standbys_of(&self, server: &PostgresConnector) -> Result<ReportedStandbys, Fault> {
+        query_standbys(&self.open_session(server).await?).await
     }
 
     /// Runs `operation` with an admin session at every server concurrently, so a server that is down does not delay the

@@ -111,6 +111,8 @@ impl RedisConnector {
         let mut next: Vec<ReportedServer> = self.servers().iter().map(declared).collect();
         let mut servers: Vec<RedisServer> = Vec::new();
         let mut sentinels = self.sentinels();
+        // Another address of a known server is not in `servers`, and would be tried again and again.
+        let mut tried: Vec<Endpoint> = self.servers().to_vec();
         while !next.is_empty() {
             let mut reported = Vec::new();
             for (server, others) in
@@ -133,7 +135,8 @@ impl RedisConnector {
                     known.is_required |= other.is_required;
                     known.is_reported = true;
                     known.id = known.id.take().or(other.id);
-                } else if !next.iter().any(|queued: &ReportedServer| queued.endpoint == other.endpoint) {
+                } else if !tried.contains(&other.endpoint) {
+                    tried.push(other.endpoint.clone());
                     next.push(other);
                 }
             }

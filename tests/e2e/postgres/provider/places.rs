@@ -154,6 +154,31 @@ async fn new_sessions_with_an_old_login_are_detected() {
 }
 
 #[tokio::test]
+async fn a_standby_of_a_discovered_standby_limits_the_proof() {
+    let mut stage = ProviderFixture::new().await;
+    let certificate = stage.enable_tls("127.0.0.1,127.0.0.2").await;
+    let standby_ip = IpAddr::from([127, 0, 0, 2]);
+    stage.prepend_hba_rule("host replication all 127.0.0.2/32 scram-sha-256").await;
+    let forwarder = start_forwarder(standby_ip, stage.postgres.address()).await;
+    let standby =
+        stage.postgres.start_standby_at((standby_ip, stage.postgres.port()).into(), forwarder).await;
+    let _cascading = standby.start_standby().await;
+    for server in [&stage.postgres, &standby] {
+        let admin = server.admin().await;
+        harness::eventually("a standby to report its progress", super::stage::POLL_TIMEOUT, async || {
+            let query = "SELECT FROM pg_stat_replication WHERE replay_lsn IS NOT NULL";
+            !admin.query(query, &[]).await.unwrap().is_empty()
+        })
+        .await;
+    }
+    stage.set_param("port", stage.postgres.port());
+    stage.set_param("tls", "verify");
+    stage.set_param("ca_file", certificate.display());
+    let hidden = stage.provider().inspector().hidden_sessions().await.unwrap();
+    assert!(hidden.as_ref().is_some_and(|it| it.contains("not terminated: 127.0.0.1")), "{hidden:?}");
+}
+
+#[tokio::test]
 async fn undeclared_standby_is_reported_and_severed_only_once_trusted() {
     let mut stage = ProviderFixture::new().await;
     let version = stage.publish_version(&stage.single_user_rotation(), None, 1).await;

@@ -245,8 +245,9 @@ fn rotation(strategy: Strategy) -> RotationContext {
 }
 
 /// Generates a self-signed certificate for `host`, and returns it with its key.
-pub fn self_signed_certificate(host: &str) -> (String, String) {
-    let generated = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
+pub fn self_signed_certificate(hosts: &str) -> (String, String) {
+    let hosts = Vec::from_iter(hosts.split(',').map(str::to_owned));
+    let generated = rcgen::generate_simple_self_signed(hosts).unwrap();
     (generated.cert.pem(), generated.signing_key.serialize_pem())
 }
 

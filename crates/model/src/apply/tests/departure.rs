@@ -354,3 +354,23 @@ fn the_token_of_a_dissolved_team_is_listed_as_valid_below_level_6() {
     leave(&mut machine, "payments");
     assert_eq!(machine.state.tokens_of_owner("payments").len(), 1);
 }
+
+#[test]
+fn a_second_departure_during_an_abort_is_followed_by_a_rotation_unless_a_pause_prevents_it() {
+    for is_paused in [false, true] {
+        let mut machine = Machine::alternating();
+        machine.ok(RaiseLevel { to: Level::NEWEST });
+        read(&mut machine, 1);
+        leave(&mut machine, "ada");
+        let id = machine.credential().rotation.unwrap();
+        machine.perform(id, &[Step::Prepare, Step::Install]);
+        machine.ok(AbortRotation { id, reason: "not now".into() });
+        if is_paused {
+            machine.ok(PauseSchedule { name: name("nightly"), reason: "the sale".into(), until: None });
+        }
+        leave(&mut machine, "payments");
+        let is_promised = findings_of(&machine, Kind::SecretExposed)[0].text.contains("another one follows");
+        machine.run(id);
+        assert_eq!([is_promised, machine.credential().rotation.is_some()], [!is_paused; 2]);
+    }
+}

@@ -267,3 +267,17 @@ fn a_hold_outlives_a_release_and_its_event() {
     let found = machine.state.find_ended_values([Some(&value(7))]);
     assert_eq!(found, [Some(EndedValue::Revoked("orders-db@1".into()))]);
 }
+
+#[test]
+fn a_former_owner_knows_only_the_value_from_their_time() {
+    for (number, exposed) in [(7, 1), (8, 0)] {
+        let mut machine = with_adopted_value();
+        machine.ok(RecordDeparture { owner: "payments".into(), has_left: true, reason: "left".into() });
+        machine.ok(crate::command::PutIdentity { owner: "ledger".into(), ..identity("orders") });
+        machine.run(machine.credential().rotation.unwrap());
+        machine.ok(ReleaseCredential { name: name("orders-db"), reason: "moved".into() });
+        let adopt = Some(AdoptedSecret { version: 3, sealed: value(number), ..adopt(&single()) });
+        machine.ok(PutCredential { adopt, ..credential("orders-db", single()) });
+        assert_eq!(finding_objects(&machine, Kind::SecretExposed).len(), exposed, "{number}");
+    }
+}

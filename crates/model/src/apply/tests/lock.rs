@@ -223,3 +223,17 @@ fn unlocking_does_not_replace_a_login_retired_before_the_lock() {
         .ok(PutCredential { adopt: None, ..super::machine::credential("other", super::machine::single()) });
     machine.ok(schedule("weekly", "other"));
 }
+
+#[test]
+fn unlocking_gives_the_replacement_that_the_lock_cancelled() {
+    let mut machine = Machine::alternating();
+    machine.ok(crate::command::RaiseLevel { to: crate::level::Level::NEWEST });
+    machine.ok(revoke(RevocationSubject::Credential(name("orders-db")), ReasonCode::KeyCompromise));
+    let id = machine.credential().rotation.unwrap();
+    machine.wait(Span::seconds(1));
+    machine.ok(lock("orders"));
+    machine.run(id);
+    machine.ok(unlock("orders"));
+    machine.run(machine.credential().rotation.expect("a rotation has started"));
+    assert_eq!(machine.credential().current, Some(2));
+}

@@ -226,7 +226,8 @@ impl State {
         let needs_rotation = |credential: &&Credential| {
             self.open_rotation_of(&credential.name).is_none_or(|rotation| {
                 let is_shortened = rotation.readers.is_waived && !rotation.is_reverted();
-                rotation.cause != RotationCause::Departure && !is_shortened
+                (self.level() >= Level::SIXTH && rotation.is_aborting())
+                    || (rotation.cause != RotationCause::Departure && !is_shortened)
             })
         };
         for name in
@@ -435,6 +436,15 @@ impl State {
         }
     }
 
+    pub(super) fn is_departure_rotation_blocked(&self, credential: &Credential) -> bool {
+        let name = &credential.name;
+        self.schedule_of(name).is_some_and(|schedule| schedule.paused.is_some())
+            || credential.unrotated.as_ref().is_some_and(|exception| exception.ends > self.now())
+            || self.is_held(name, self.next_version(name))
+            || self.is_withdrawn(name)
+            || self.is_observing()
+    }
+
     /// Starts a rotation when a leaver knows the value. It does not override a pause, a hold or a rotation
     /// exception; the finding `secret-exposed` reports those cases.
     pub(crate) fn rotate_if_exposed(&mut self, name: &CredentialName) {
@@ -443,11 +453,7 @@ impl State {
         else {
             return;
         };
-        let is_blocked = self.schedule_of(name).is_some_and(|schedule| schedule.paused.is_some())
-            || credential.unrotated.as_ref().is_some_and(|exception| exception.ends > self.now())
-            || self.is_held(name, self.next_version(name))
-            || self.is_withdrawn(name)
-            || self.is_observing();
+        let is_blocked = self.is_departure_rotation_blocked(credential);
         self.replace_after_abort(name);
         match self.unfinished_rotation(name) {
             Some(id) => {

@@ -25,8 +25,13 @@ impl<'a> FindingSearch<'a> {
 
     fn known_value(self, credential: &'a Credential) -> Option<Finding> {
         let (departure, name) = (self.state.exposing_departure(credential)?, &credential.name);
-        let open =
-            self.state.open_rotation_of(name).map(|it| (it.id, it.is_aborting(), it.is_replacement_due));
+        let open = self.state.open_rotation_of(name).map(|it| {
+            (
+                it.id,
+                it.is_aborting(),
+                it.is_replacement_due && !self.state.is_departure_rotation_blocked(credential),
+            )
+        });
         let (status, next_step) = match open {
             Some((id, true, true)) => (
                 format!(

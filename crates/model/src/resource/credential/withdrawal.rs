@@ -10,6 +10,7 @@ use crate::{
     level::Level,
     name::CredentialName,
     process::rotation::RotationOrder,
+    time::Time,
 };
 
 impl State {
@@ -23,6 +24,24 @@ impl State {
 
     /// The revocation that has withdrawn the credential.
     pub(crate) fn withdrawal_of(&self, name: &CredentialName) -> Option<&Revocation> {
+        self.last_revocation_of(name, |it| self.is_withdrawal_reason(it.code))
+    }
+
+    /// Whether a revocation before `time` has left the credential without a live version, and asked for a new one.
+    pub(crate) fn was_replacement_due(&self, name: &CredentialName, time: Time) -> bool {
+        self.level() >= Level::SIXTH
+            && self.last_revocation_of(name, |it| it.at < time && it.code.needs_replacement()).is_some()
+            && self
+                .last_revocation_of(name, |it| it.at < time && self.is_withdrawal_reason(it.code))
+                .is_none()
+    }
+
+    /// The newest of the selected revocations that covers the last version of a credential that has no live one.
+    fn last_revocation_of(
+        &self,
+        name: &CredentialName,
+        is_selected: impl Fn(&Revocation) -> bool,
+    ) -> Option<&Revocation> {
         let credential = self.credentials().get(name)?;
         if self.versions_of(name).rev().any(|version| version.state.is_live()) {
             return None;
@@ -40,10 +59,9 @@ impl State {
                 RevocationSubject::Grant(_) => false,
             }
         };
-        let withdrawal =
-            self.revocations().values().rfind(|it| self.is_withdrawal_reason(it.code) && covers_last(it))?;
+        let last = self.revocations().values().rfind(|it| is_selected(it) && covers_last(it))?;
         // If a later restore has lost a version, someone created one after the revocation, which ended the withdrawal.
-        self.lost().get(name).is_none_or(|lost| lost.since < withdrawal.at).then_some(withdrawal)
+        self.lost().get(name).is_none_or(|lost| lost.since < last.at).then_some(last)
     }
 
     /// The credentials whose open rotation would undo `revocation`. Cancelling such a rotation changes no version, so

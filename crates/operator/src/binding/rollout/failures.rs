@@ -6,7 +6,6 @@ use std::{collections::BTreeSet, time::Duration};
 use super::{RolloutState, SecretRollout};
 use crate::binding::{
     freshness::PodValue,
-    report::MAX_LISTED_WORKLOADS,
     users::{PodSummary, SecretUsers, WorkloadSummary},
 };
 
@@ -38,8 +37,7 @@ impl SecretRollout {
                 failures.push(id);
             }
         }
-        let room = MAX_LISTED_WORKLOADS.saturating_sub(failed.len());
-        failed.extend(failures.into_iter().take(room).map(ToString::to_string));
+        failed.extend(failures.into_iter().map(ToString::to_string));
         let version = self.version;
         match (&state, failing_job, failed.first()) {
             (RolloutState::Failed(_) | RolloutState::Progressing(_), ..) | (_, None, None) => state,

@@ -439,3 +439,22 @@ fn an_unfinished_rollout_is_an_obstacle_even_if_no_pod_reports_a_failure() {
         assert_eq!(obstacles(&users).len(), expected);
     }
 }
+
+#[test]
+fn every_failed_workload_is_remembered() {
+    let fleet = |pods: Vec<PodSummary>| {
+        let mut users = SecretUsers::default();
+        for (number, pod) in pods.into_iter().enumerate() {
+            let id = WorkloadId { kind: "Deployment".into(), name: format!("app-{number:02}") };
+            users.pods.push(PodSummary { workload: id.clone(), ..pod });
+            users.add(SecretUser::Workload(WorkloadSummary { id, ..rolled() }));
+        }
+        users
+    };
+    let (rollout, mut failed) = (rollout(100), std::collections::BTreeSet::new());
+    for count in [25, 26, 60] {
+        let users = fleet(vec![PodSummary { failure: Some("exited".into()), ..unready(90) }; count]);
+        rollout.track_failures(&users, &mut failed, rollout.plan(&users).state);
+        assert_eq!(failed.len(), count);
+    }
+}

@@ -73,6 +73,13 @@ impl State {
         let reads = latest.chain(earlier.map(|(_, person, number)| (person, number)));
         let people: Vec<_> =
             reads.filter(|(_, number)| has_same_value(**number)).map(|(person, _)| person.clone()).collect();
+        let is_original = self
+            .versions_of(&put.name)
+            .any(|it| it.number < adopt.version && it.is_adopted() && has_same_value(it.number));
+        let activity = self.identity_activities().get(&put.identity);
+        if !is_original && activity.is_some_and(|it| it.former_owners.contains_key(&put.name)) {
+            self.update_activity(&put.identity, |it| drop(it.former_owners.remove(&put.name)));
+        }
         for person in people {
             self.record_read_by_person(&put.name, adopt.version, &person);
         }
