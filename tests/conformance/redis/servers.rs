@@ -223,6 +223,19 @@ async fn replica_that_announces_an_unreachable_address_is_reported_until_declare
 }
 
 #[tokio::test]
+async fn servers_that_are_declared_by_name_and_report_each_other_by_address_are_found_once() {
+    let (primary, replica) = tokio::join!(start(), start());
+    replica.replicate_from(&primary).await;
+    let application = App(&primary);
+    let mut subject = test_target(&primary, overlapping(), &application);
+    subject.params.insert("host", "localhost".into());
+    subject.params.insert("endpoints", format!("localhost:{}", replica.port()));
+    let provider = connect(&subject);
+    let places = tokio::time::timeout(TIMEOUT, provider.places()).await.expect("the discovery ends").unwrap();
+    assert!(places.len() == 2 && places.iter().all(|place| place.unavailable_reason.is_none()), "{places:?}");
+}
+
+#[tokio::test]
 async fn users_that_differ_at_an_undeclared_replica_block_a_planned_rotation() {
     let (primary, replica) = tokio::join!(start(), start());
     replica.replicate_from(&primary).await;

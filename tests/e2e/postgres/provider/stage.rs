@@ -244,7 +244,7 @@ fn rotation(strategy: Strategy) -> RotationContext {
     }
 }
 
-/// Generates a self-signed certificate for `host`, and returns it with its key.
+/// Generates a self-signed certificate for a comma-separated list of hosts, and returns it with its key.
 pub fn self_signed_certificate(hosts: &str) -> (String, String) {
     let hosts = Vec::from_iter(hosts.split(',').map(str::to_owned));
     let generated = rcgen::generate_simple_self_signed(hosts).unwrap();
