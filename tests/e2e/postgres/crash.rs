@@ -107,7 +107,9 @@ impl CrashTest {
         let environment = vec![("REVOLVE_CRASH_FILE".to_owned(), crash_file.display().to_string())];
         let cluster = harness::Setup { environment, ..harness::Setup::three_nodes() };
         let setup = Setup { moto, cluster, ..Setup::default() };
-        let stage = Stage::start(setup, strategy, v1::RotationPolicy::default()).await;
+        // Revolve may see the test's own login with the old version, and then waits for the quiet period.
+        let policy = v1::RotationPolicy { overlap_quiet_ms: 1_000, ..v1::RotationPolicy::default() };
+        let stage = Stage::start(setup, strategy, policy).await;
         let versions = vec![stage.secret().await];
         let consumer = Consumer::follow(&stage.consumer("billing").await);
         Self { stage, strategy: strategy.clone(), versions, consumer, crash_file, _directory: directory }
