@@ -3,7 +3,12 @@
 //! Revolve logs in at an undeclared standby only if its certificate is verified. Anyone who may replicate controls the
 //! reported address, and would otherwise receive the admin login.
 
-use std::{collections::BTreeSet, future::Future, net::IpAddr, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    future::Future,
+    net::IpAddr,
+    sync::Arc,
+};
 
 use futures::future::{join, join_all, try_join};
 use provider_sdk::{
@@ -53,6 +58,8 @@ pub struct DiscoveredStandbys {
     /// The inactive replication slots, if there are more than declared standbys that are disconnected. They hold up no
     /// rotation, because a slot may be abandoned or belong to a backup tool.
     inactive_slots: Vec<String>,
+    /// The trusted standbys that have not listed their own standbys, each with the cause.
+    unlisted: BTreeMap<String, Fault>,
 }
 
 /// The standbys that a server reports.
@@ -97,18 +104,25 @@ impl PostgresProvider {
         let topology = self.topology(SessionSource::Cached).await;
         let mut reported = query_standbys(&topology.primary()?.session).await?;
         reported.addresses.extend_from_slice(&topology.cascading_addresses);
-        let mut asked = BTreeSet::new();
+        let (mut asked, mut unlisted) = (BTreeSet::new(), BTreeMap::new());
         loop {
             let discovered = find_undeclared(&topology, reported.clone()).await;
             let unasked =
                 Vec::from_iter(discovered.trusted.iter().filter(|it| asked.insert(it.place_name())));
-            // A standby that does not respond is reported by the step that needs it.
-            let further = join_all(unasked.into_iter().map(|server| self.query_standbys_of(server))).await;
-            let further = Vec::from_iter(further.into_iter().flatten().flat_map(|it| it.addresses));
-            if further.is_empty() {
-                return Ok(discovered);
+            let results = join_all(unasked.iter().map(|server| self.query_standbys_of(server))).await;
+            let known_count = reported.addresses.len();
+            for (server, result) in unasked.into_iter().zip(results) {
+                match result {
+                    Ok(further) => reported.addresses.extend(further.addresses),
+                    Err(fault) => {
+                        let fault = fault.with_context("failed to list its own standbys");
+                        unlisted.insert(server.place_name(), fault);
+                    }
+                }
             }
-            reported.addresses.extend(further);
+            if reported.addresses.len() == known_count {
+                return Ok(DiscoveredStandbys { unlisted, ..discovered });
+            }
         }
     }
 
@@ -169,8 +183,14 @@ impl PostgresProvider {
             };
             (server.place_name(), outcome)
         });
-        let results = join_all(operations).await;
-        discovered?;
+        let mut results = join_all(operations).await;
+        let mut unlisted = discovered?.unlisted;
+        // The operation may have missed the standbys of such a server.
+        for (place, result) in results.iter_mut().filter(|(_, result)| result.is_ok()) {
+            if let Some(fault) = unlisted.remove(place) {
+                *result = Err(fault);
+            }
+        }
         Ok(results)
     }
 
@@ -271,7 +291,7 @@ impl PostgresProvider {
             }
         };
         let discovered = self.discover_standbys().await?;
-        let disconnected = discovered.describe_disconnected();
+        let (disconnected, unlisted) = (discovered.describe_disconnected(), &discovered.unlisted);
         // An undeclared standby that cannot be reached counts as untestable, so that retirement does not wait for it.
         let trusted_probes = discovered.trusted.iter().map(|server| async move {
             let started = Instant::now();
@@ -280,7 +300,9 @@ impl PostgresProvider {
             if matches!(probe, Probe::Unknown(_)) && started.elapsed() < server.settings().connect_timeout {
                 probe = server.probe(login).await;
             }
-            if let Probe::Unknown(fault) = probe {
+            if let (Probe::Unknown(fault), _) | (Probe::Refused(_), Some(fault)) =
+                (&probe, unlisted.get(&server.place_name()))
+            {
                 probe = Probe::Untestable(format!("{UNDECLARED_STANDBY}: {fault}"));
             }
             (server.place_name(), probe)

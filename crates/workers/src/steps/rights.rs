@@ -192,31 +192,41 @@ pub(super) async fn confirm_before_retiring(
 }
 
 /// Compares the rights before a rollback, which must not move applications from a version that works for them to one that
-/// has lost rights during the overlap. Returns the outcome of a rollback that has to wait.
+/// has lost rights during the overlap. `Break` holds the outcome of a rollback that has to wait, and `Continue` a note.
 pub(super) async fn confirm_before_returning(
     task: &StepTask,
     rotation: &RotationContext,
     tools: &dyn StepTools,
     provider: &dyn Provider,
-) -> Option<StepOutcome> {
-    let old = rotation.current.as_ref().filter(|_| rotation.proof.must_match_new_version)?;
-    let new = &rotation.candidate.as_ref()?.login;
+) -> ControlFlow<StepOutcome, Option<String>> {
+    let (true, Some(old), Some(new)) =
+        (rotation.proof.must_match_new_version, &rotation.current, &rotation.candidate)
+    else {
+        return ControlFlow::Continue(None);
+    };
+    let new = &new.login;
     let compare = async {
         if !needs_descriptions(task, tools) {
-            return list_lost_rights(&task.target, &rotation.strategy, (new, &old.login), provider).await;
+            return list_lost_rights(&task.target, &rotation.strategy, (new, &old.login), provider)
+                .await
+                .map(Some);
         }
         let (old, new) = futures::try_join!(describe(&old.login, provider), describe(new, provider))?;
         let (declared, recorded) = (declared_at(&task.target)?, rotation.proof.recorded_rights.as_ref());
-        let changes = old.zip(new).map(|(old, new)| changes_of_old_value(&old, &new, recorded, &declared));
-        Ok(changes.unwrap_or_default())
+        Ok(old.zip(new).map(|(old, new)| changes_of_old_value(&old, &new, recorded, &declared)))
     };
     // If the whole step timed out, nothing would show that the comparison is the cause, and nobody could override it.
     let compared = within_half_of_step(compare).await.flatten();
     let override_step =
         format!("run `revolve rotation abort {} --reason REASON` to return anyway", rotation.credential);
     let (fault, reason) = match compared {
-        Ok(differences) if differences.is_empty() => return None,
-        Ok(differences) => {
+        // Some targets never show the rights of an adopted value, so waiting would not help.
+        Ok(None) => {
+            let note = "rights not compared: the target does not show those of both versions";
+            return ControlFlow::Continue(Some(note.to_owned()));
+        }
+        Ok(Some(differences)) if differences.is_empty() => return ControlFlow::Continue(None),
+        Ok(Some(differences)) => {
             let message = format!(
                 "Revolve has not returned to version {}, because it has other rights than the new one: give both the \
                  same rights, or {override_step} ({})",
@@ -235,8 +245,10 @@ pub(super) async fn confirm_before_returning(
         }
     };
     // Applications lose nothing by leaving a value that is refused.
-    let is_refused = survivor::is_refused(new, provider).await;
-    (!is_refused).then(|| survivor::keep_old_value(task, tools, fault, reason))
+    if survivor::is_refused(new, provider).await {
+        return ControlFlow::Continue(None);
+    }
+    ControlFlow::Break(survivor::keep_old_value(task, tools, fault, reason))
 }
 
 /// The changes during the overlap, unless it is the new value that has changed since its rights were `recorded`.

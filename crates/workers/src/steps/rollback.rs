@@ -1,5 +1,7 @@
 //! Undoes what an aborted rotation has done, and nothing more.
 
+use std::ops::ControlFlow;
+
 use model::{
     process::attempt::{FailureClass, PlaceObservation, StepOutcome, UnfinishedStep, VersionObservation},
     time::Span,
@@ -68,9 +70,11 @@ pub(super) async fn rollback(
         return Ok(outcome);
     }
     crash_point!("rollback.target");
-    if let Some(outcome) = Box::pin(rights::confirm_before_returning(task, rotation, tools, provider)).await {
-        return Ok(outcome);
-    }
+    let rights_note = match Box::pin(rights::confirm_before_returning(task, rotation, tools, provider)).await
+    {
+        ControlFlow::Continue(note) => note,
+        ControlFlow::Break(outcome) => return Ok(outcome),
+    };
     if !has_value {
         let notes = retire_lost_keys(rotation, &candidate.login.principal, rules, provider).await?;
         let with_notes = |text: &str| join_notes([vec![text.to_owned()], notes.clone()].concat());
@@ -81,6 +85,7 @@ pub(super) async fn rollback(
         );
     }
     let mut notes = restore_stores(task, rotation, tools, candidate).await?;
+    notes.extend(rights_note);
     if rotation.is_reverting
         && let Some(version) = current
     {

@@ -12,7 +12,7 @@ use model::{
     resource::credential::Strategy,
     time::{Span, Time},
 };
-use provider_sdk::{IssueSeverity, LoginActivity, Material, Requirements};
+use provider_sdk::{IssueSeverity, Login, LoginActivity, Material, Probe, Requirements};
 use secrecy::SecretString;
 use tokio::{
     io::copy_bidirectional,
@@ -176,6 +176,18 @@ async fn a_standby_of_a_discovered_standby_limits_the_proof() {
     stage.set_param("ca_file", certificate.display());
     let hidden = stage.provider().inspector().hidden_sessions().await.unwrap();
     assert!(hidden.as_ref().is_some_and(|it| it.contains("not terminated: 127.0.0.1")), "{hidden:?}");
+
+    // The first standby still refuses a wrong password, but no longer shows the second one.
+    let rules = standby.folder().join("data/pg_hba.conf");
+    let allowed = std::fs::read_to_string(&rules).unwrap();
+    std::fs::write(&rules, format!("host all revolve all reject\n{allowed}")).unwrap();
+    standby.admin().await.batch_execute("SELECT pg_reload_conf()").await.unwrap();
+    let ended = Login::new("nobody", SecretString::from("ended"));
+    harness::eventually("the proof to name its gap", super::stage::POLL_TIMEOUT, async || {
+        let probes = stage.provider().probe_everywhere(&ended).await;
+        probes.iter().any(|(_, it)| matches!(it, Probe::Untestable(gap) if gap.contains("its own standbys")))
+    })
+    .await;
 }
 
 #[tokio::test]
