@@ -309,8 +309,10 @@ pub struct Publication {
     pub unchecked_write_age: Option<Span>,
     /// The credential's users.
     pub users: Vec<String>,
-    /// The earlier versions whose secrets are still kept.
+    /// The earlier and aborted versions whose secrets are still kept.
     pub former_logins: Vec<Login>,
+    /// The versions that have a higher number than `version`, but are ended or about to be.
+    pub aborted_versions: Vec<u32>,
     /// If the credential has a key ring, the stores hold it instead of `version`.
     pub ring: Option<KeyRing>,
     /// How long readers have to pick up a new version, if the credential has a schedule.

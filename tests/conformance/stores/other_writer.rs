@@ -21,10 +21,13 @@ use workers::{
 use super::exam::{StoreConfig, StoreFixture, demo_target};
 
 const STEPS: [Step; 4] = [Step::Install, Step::Publish, Step::Watch, Step::Retire];
+/// A version that the target refuses, and whose number is higher than that of the published one.
+const ABORTED: u32 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Change {
     Rollback,
+    AbortedVersion,
     OtherLogin,
     OtherServer,
     Erased,
@@ -32,7 +35,13 @@ enum Change {
 
 pub async fn another_writer_never_locks_readers_out(fixture: &dyn StoreFixture) {
     for step in STEPS {
-        for change in [Change::Rollback, Change::OtherLogin, Change::OtherServer, Change::Erased] {
+        for change in [
+            Change::Rollback,
+            Change::AbortedVersion,
+            Change::OtherLogin,
+            Change::OtherServer,
+            Change::Erased,
+        ] {
             Box::pin(rotate_beside_writer(fixture, step, change)).await;
         }
     }
@@ -48,6 +57,7 @@ async fn rotate_beside_writer(fixture: &dyn StoreFixture, disturbed: Step, chang
         (RealTools { node: fixture.store().node }, context(fixture.store(), path, &target));
     let store = fixture.store().connect().await.unwrap();
     let first = Bundle::new(&rotation.credential, 1, &target, &old.login).unwrap();
+    let aborted = Bundle::new(&rotation.credential, ABORTED, &target, &version(ABORTED).login).unwrap();
     fixture.write(path, "host", "pooler.example").await;
     store.stage(path, &first).await.unwrap();
     store.promote(path, &first).await.unwrap();
@@ -56,9 +66,13 @@ async fn rotate_beside_writer(fixture: &dyn StoreFixture, disturbed: Step, chang
     for step in STEPS {
         if step == disturbed {
             match change {
-                Change::Rollback if matches!(step, Step::Install | Step::Publish) => {}
+                Change::Rollback | Change::AbortedVersion
+                    if matches!(step, Step::Install | Step::Publish) => {}
                 Change::Rollback => {
                     store.replace(path, &store.read(path).await.unwrap().unwrap(), &first).await.unwrap()
+                }
+                Change::AbortedVersion => {
+                    store.replace(path, &store.read(path).await.unwrap().unwrap(), &aborted).await.unwrap()
                 }
                 Change::OtherLogin => fixture.write(path, "username", "reports").await,
                 Change::OtherServer => fixture.write(path, "host", "other.example").await,
@@ -82,11 +96,12 @@ async fn rotate_beside_writer(fixture: &dyn StoreFixture, disturbed: Step, chang
         failure.is_some(),
         "{path}: {failure:?}"
     );
+    let is_rollback = matches!(change, Change::Rollback | Change::AbortedVersion);
     if let Some(message) = failure {
-        assert!(message.contains("store `examined`") && change != Change::Rollback, "{path}: {message}");
+        assert!(message.contains("store `examined`") && !is_rollback, "{path}: {message}");
         assert_eq!(Some(secret), written, "{path} was overwritten");
     } else {
-        assert!(matches!(change, Change::Rollback | Change::Erased), "{path} was overwritten");
+        assert!(is_rollback || change == Change::Erased, "{path} was overwritten");
         assert_eq!(secret["password"], new.login.password(), "{path}");
         assert!(matches!(
             provider.probe(&login(&secret["username"], &secret["password"])).await,
@@ -170,6 +185,7 @@ pub(super) fn context(config: StoreConfig, path: &str, target: &Target) -> Rotat
         unchecked_write_age: None,
         users: vec!["app".into()],
         former_logins: vec![version(1).login],
+        aborted_versions: vec![ABORTED],
         ring: None,
         overlap_max: None,
         next_rotation: None,

@@ -479,7 +479,11 @@ pub fn build_publication(
     });
     let stored = state.versions().get(&(name.clone(), version.number));
     let target = credential_target(state, credential)?;
-    let is_former = |stored: &&Version| stored.number < version.number && stored.sealed.is_some();
+    let aborted_versions = aborted_versions_after(state, name, version.number);
+    let is_former = |stored: &&Version| {
+        (stored.number < version.number || aborted_versions.contains(&stored.number))
+            && stored.sealed.is_some()
+    };
     let former = state.versions_of(name).filter(is_former);
     let former: Vec<_> =
         former.map(|stored| open_version(state, secrets, name, stored.number)).collect::<Result<_, _>>()?;
@@ -492,6 +496,7 @@ pub fn build_publication(
         version,
         users: credential.strategy.usernames().into_iter().map(str::to_owned).collect(),
         former_logins: former.into_iter().flatten().map(|version| version.login).collect(),
+        aborted_versions,
         ring: state
             .has_key_ring(credential)
             .then(|| key_ring::open_ring(state, secrets, credential))
@@ -500,6 +505,18 @@ pub fn build_publication(
         next_rotation: state.schedule_of(name).and_then(|schedule| schedule.next),
         stores: open_stores_of(state, secrets, credential)?,
     })
+}
+
+/// The versions after `current` that the cluster has given up. That excludes a candidate, which may be in the stores
+/// already, and a version that was in use when a restore lost it.
+fn aborted_versions_after(state: &State, name: &CredentialName, current: u32) -> Vec<u32> {
+    let is_aborted = |version: &&Version| {
+        let is_lost = version.evidence.as_ref().is_some_and(|evidence| evidence.lost_as.is_some());
+        let is_ending =
+            matches!(version.state, VersionState::Tainted | VersionState::Revoked | VersionState::Destroyed);
+        version.number > current && is_ending && !is_lost
+    };
+    state.versions_of(name).filter(is_aborted).map(|version| version.number).collect()
 }
 
 /// The target of a credential, with the credential's own address for consumers.

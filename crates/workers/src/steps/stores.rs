@@ -341,7 +341,7 @@ async fn repair_drift(
         return Ok(StoreStatus::InSync);
     };
     // A password that the target refuses may work at the server that the secret names.
-    if matches!(drift.kind, DriftKind::Login(_) | DriftKind::Earlier(_))
+    if matches!(drift.kind, DriftKind::Login(_) | DriftKind::Outdated(_))
         && let Some(server) = placement.claims.logins.find_unknown_server(&text, &bundle)
     {
         return Ok(StoreStatus::Problem(missing_issue(format!(

@@ -173,6 +173,7 @@ async fn a_failing_store_holds_up_a_rollback_only_if_no_later_step_repairs_it() 
         unchecked_write_age: None,
         users: vec!["app".into()],
         former_logins: vec![first.login],
+        aborted_versions: Vec::new(),
         ring: None,
         overlap_max: None,
         next_rotation: None,

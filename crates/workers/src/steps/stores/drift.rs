@@ -20,9 +20,10 @@ pub(super) enum DriftKind {
     Former,
     /// A login that is not known to be one of our versions.
     Login(Login),
-    /// One of our earlier versions. Its user name may be the id of a key.
-    Earlier(Login),
-    /// A version that is newer than ours: this node is behind.
+    /// It has the number of an earlier or aborted version. Its user name may be the id of a key. A restored cluster may
+    /// have used that number for another value, so the target still has to refuse this one.
+    Outdated(Login),
+    /// A later version that is not known to be aborted: this task is stale, or a restore has lost that version.
     Newer,
 }
 
@@ -62,12 +63,16 @@ pub(super) fn find_drift(
         stored_fields.get("version").and_then(|it| it.as_u64().or_else(|| it.as_str()?.parse().ok()));
     let version = version.unwrap_or_default();
     let is_ours = text("credential") == bundle.credential.as_str();
+    if is_ours && published.aborted_versions.iter().any(|aborted| u64::from(*aborted) == version) {
+        let description = format!("the aborted version {version}");
+        return Some(StoreDrift { description, kind: DriftKind::Outdated(login) });
+    }
     if is_ours && version > u64::from(bundle.version) {
         return Some(StoreDrift { description: format!("version {version}"), kind: DriftKind::Newer });
     }
     if is_ours && version < u64::from(bundle.version) {
         let description = format!("an earlier login of `{}`", user.escape_debug());
-        return Some(StoreDrift { description, kind: DriftKind::Earlier(login) });
+        return Some(StoreDrift { description, kind: DriftKind::Outdated(login) });
     }
     Some(StoreDrift::of_other_login(login))
 }
@@ -137,7 +142,7 @@ impl StoreDrift {
         let login = match &self.kind {
             DriftKind::Newer => return false,
             DriftKind::OwnedKeys | DriftKind::Former => None,
-            DriftKind::Login(login) | DriftKind::Earlier(login) => Some(login),
+            DriftKind::Login(login) | DriftKind::Outdated(login) => Some(login),
         };
         // At a manual target, a person has confirmed that the login works.
         let does_published_work = published.is_written
@@ -147,7 +152,7 @@ impl StoreDrift {
             return false;
         }
         let Some(login) = login else { return true };
-        let is_own_user = matches!(self.kind, DriftKind::Earlier(_))
+        let is_own_user = matches!(self.kind, DriftKind::Outdated(_))
             || login.principal == published.version.login.principal
             || published.users.contains(&login.principal);
         is_own_user && matches!(provider.probe(login).await, Probe::Refused(_))

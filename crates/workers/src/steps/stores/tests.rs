@@ -163,6 +163,7 @@ async fn published() -> (provider_demo::DemoService, Publication) {
         unchecked_write_age: None,
         users: vec!["app".into()],
         former_logins: Vec::new(),
+        aborted_versions: Vec::new(),
         stores: vec![placement],
     };
     (service, published)
@@ -248,6 +249,38 @@ async fn a_login_that_may_work_is_reported_and_not_replaced() {
         report.issues[0].severity == IssueSeverity::Refused && report.issues[0].message.contains("`another`"),
         "{report:?}"
     );
+}
+
+#[tokio::test]
+async fn a_higher_version_is_replaced_only_if_it_is_aborted_and_refused() {
+    let (service, mut published) = published().await;
+    service.add_password(&login("app", "working-one"));
+    published.aborted_versions = vec![4];
+    let memory = MemoryStore::default();
+    for (version, user, password, is_repaired) in [
+        (json!(4), "app", "refused-one", true),
+        (json!("4"), "app", "refused-one", true),
+        (json!(4), "key4", "refused-one", true),
+        // A restored cluster has used the number again.
+        (json!(4), "app", "working-one", false),
+        // A restored cluster has skipped the number.
+        (json!(3), "app", "refused-one", false),
+        // The task is stale.
+        (json!(5), "app", "refused-one", false),
+    ] {
+        let stored =
+            json!({ "username": user, "password": password, "credential": "orders-db", "version": version });
+        let expected = if is_repaired { "second-one" } else { password };
+        memory.put(stored.clone());
+        let report = run_check(&published, &memory, RepairMode::WhereSafe).await;
+        assert_eq!(report.issues.is_empty(), is_repaired, "{stored}: {report:?}");
+        assert_eq!(memory.get("password"), expected, "{stored}");
+
+        memory.put(stored.clone());
+        let status = confirm_store(&published, &published.stores[0], &memory, RepairMode::WhereSafe).await;
+        assert_eq!(matches!(status.unwrap(), StoreStatus::Problem(_)), !is_repaired, "{stored}");
+        assert_eq!(memory.get("password"), expected, "{stored}");
+    }
 }
 
 #[tokio::test]

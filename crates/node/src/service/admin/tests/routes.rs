@@ -308,6 +308,36 @@ async fn an_abort_does_not_give_an_operator_a_password_that_an_admin_has_adopted
 }
 
 #[tokio::test]
+async fn a_store_check_knows_an_aborted_version_and_does_not_take_a_candidate_for_one() {
+    let estate = Estate::start().await;
+    estate.apply("operator", vec![estate.web_target("own", "mine", OWN_SECRET).into()]).await.unwrap();
+    let user = ("mine".to_owned(), "ledger".to_owned());
+    estate.servers.lock().unwrap().passwords.insert(user, BILLING_PASSWORD.into());
+    let ledger = v1::Credential {
+        strategy: "alternating-users".into(),
+        usernames: vec!["ledger".into(), "ledger_b".into()],
+        adopt_password: BILLING_PASSWORD.into(),
+        ..login("ledger", "own", &[])
+    };
+    estate.apply("admin", vec![ledger.into()]).await.unwrap();
+    let context = &estate.node.context;
+    let row = || context.consensus.local().credentials().get(&"ledger".parse().unwrap()).unwrap().clone();
+    let published =
+        || crate::task::build_publication(&context.consensus.local(), &*context.keys, &row()).unwrap();
+
+    estate.start_rotation("operator", "ledger").await.unwrap();
+    for _ in 0..12 {
+        estate.work(1).await;
+        assert!(published().aborted_versions.is_empty());
+    }
+    assert_eq!(published().version.number, 2);
+    let abort = v1::AbortRotationRequest { id: row().rotation.unwrap().to_string(), reason: "test".into() };
+    estate.node.admin().abort_rotation(estate.node.request("operator", abort)).await.unwrap();
+    estate.work(12).await;
+    assert_eq!((published().version.number, published().aborted_versions), (1, vec![2]));
+}
+
+#[tokio::test]
 async fn an_operators_values_never_replace_an_admins_after_a_release() {
     let estate = Estate::start().await;
     estate.apply("operator", vec![estate.web_target("own", "mine", OWN_SECRET).into()]).await.unwrap();
