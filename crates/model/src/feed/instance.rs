@@ -301,7 +301,7 @@ impl State {
         let announced = self.awaited_announcements();
         let outstanding: Vec<u64> = self.outstanding_events(consumer).map(|event| event.revision).collect();
         let revisions = announced.iter().map(|(revision, ..)| *revision).chain(outstanding);
-        let revisions = revisions.chain(consumer.missed_revocations.clone());
+        let revisions = revisions.chain(self.missed_revocations_of(consumer));
         self.mark_enforced_if_complete(consumer, revisions);
         self.advance_cursors(consumer, &announced);
     }

@@ -11,15 +11,14 @@ use crate::{
 };
 
 impl State {
-    /// Records which required consumers have not enforced the pruned `event`. Their cursors stay before it, so a later
+    /// Records which consumers have not enforced the pruned `event`. Their cursors stay before it, so a later
     /// receipt does not count for it, and they get a snapshot when they start again.
     pub(super) fn record_missed_revocation(&mut self, event: &Event) {
         if self.level() < Level::SIXTH || event.revocation.is_none() {
             return;
         }
         let has_missed = |consumer: &&Consumer| {
-            consumer.required
-                && consumer.is_recipient_of(event)
+            consumer.is_recipient_of(event)
                 && !consumer.enforced.contains(event.revision)
                 && consumer.missed_revocations.len() < caps::MAX_FAILED_RECEIPTS
         };
@@ -30,14 +29,39 @@ impl State {
         }
     }
 
-    /// Keeps the receipts above a missed revocation from growing with every event. `awaited` are those of open rotations.
-    pub(super) fn compact_receipts(&self, consumer: &mut Consumer, awaited: impl Iterator<Item = u64>) {
-        consumer.missed_revocations.retain(|revision| !consumer.enforced.contains(*revision));
-        let Some(&newest) = consumer.missed_revocations.last() else { return };
-        // If the list is full, any later gap may be a missed revocation.
-        let is_full = consumer.missed_revocations.len() >= caps::MAX_FAILED_RECEIPTS;
-        let last = if is_full { newest } else { self.history_starts_after() };
-        let required = BTreeSet::from_iter(awaited.chain(consumer.missed_revocations.iter().copied()));
+    /// The pruned events of revocations that the consumer has missed. It stores only the oldest ones, so if that list is
+    /// full, the rest are looked up in the revocations.
+    pub(super) fn missed_revocations_of(&self, consumer: &Consumer) -> BTreeSet<u64> {
+        let mut missed = consumer.missed_revocations.clone();
+        if missed.len() >= caps::MAX_FAILED_RECEIPTS
+            && let Some(&newest) = consumer.missed_revocations.last()
+        {
+            let unrecorded = newest + 1..=self.history_starts_after();
+            let covered = self
+                .revocations()
+                .values()
+                .filter(|it| self.subscription_covers(&it.subject, &consumer.subscription));
+            let revisions = covered.flat_map(|it| it.revisions.iter().copied());
+            missed.extend(revisions.filter(|it| unrecorded.contains(it) && !consumer.enforced.contains(*it)));
+        }
+        missed
+    }
+
+    /// Keeps the receipts above a missed revocation from growing with every event. `missed` is the result of
+    /// [`Self::missed_revocations_of`], and `awaited` are the events of open rotations.
+    pub(super) fn compact_receipts(
+        &self,
+        consumer: &mut Consumer,
+        mut missed: BTreeSet<u64>,
+        awaited: impl Iterator<Item = u64>,
+    ) {
+        missed.retain(|revision| !consumer.enforced.contains(*revision));
+        consumer.missed_revocations = missed.iter().copied().take(caps::MAX_FAILED_RECEIPTS).collect();
+        if missed.is_empty() {
+            return;
+        }
+        let last = self.history_starts_after();
+        let required = BTreeSet::from_iter(awaited.chain(missed));
         let shared = [&mut consumer.received, &mut consumer.enforced];
         for receipts in shared.into_iter().chain(consumer.instance_enforced.values_mut()) {
             receipts.close_gaps(last, &required);

@@ -354,6 +354,7 @@ impl State {
         } else {
             self.update_rollout_below_level_6(&mut consumer, ack, instance, announced.iter().map(|it| it.0));
         }
+        let missed = self.missed_revocations_of(&consumer);
         for &(first, last) in &ack.ranges {
             self.record_ack_latency(&mut consumer, &ack.receipt, last);
             consumer.received.insert_range(first, last);
@@ -361,7 +362,7 @@ impl State {
                 Receipt::Received | Receipt::Undelivered { .. } | Receipt::Gone { .. } => {}
                 Receipt::Enforced if !self.is_only_instance(&consumer, instance) => {
                     let awaited = announced.iter().map(|(revision, ..)| *revision);
-                    let awaited = awaited.chain(consumer.missed_revocations.clone());
+                    let awaited = awaited.chain(missed.iter().copied());
                     let awaited_in_range = awaited.filter(|revision| (first..=last).contains(revision));
                     let retained = self.events().range(first..=last).map(|(revision, _)| *revision);
                     consumer.record_instance_enforced(instance, first, last);
@@ -430,6 +431,7 @@ impl State {
         announced: &[(u64, CredentialName, TargetName)],
     ) {
         let original = consumer.clone();
+        let missed = self.missed_revocations_of(&original);
         let first_required = |from: u64, to: u64| {
             let retained = self
                 .events()
@@ -439,8 +441,8 @@ impl State {
             let awaited = announced.iter().filter(|(revision, credential, target)| {
                 (from..to).contains(revision) && original.subscription.covers_credential(credential, target)
             });
-            let missed = original.missed_revocations.range(from..to).next().copied();
-            awaited.map(|(revision, ..)| *revision).chain(retained).chain(missed).min()
+            let first_missed = missed.range(from..to).next().copied();
+            awaited.map(|(revision, ..)| *revision).chain(retained).chain(first_missed).min()
         };
         consumer.received.advance_cursor(first_required);
         consumer.enforced.advance_cursor(first_required);
@@ -448,7 +450,7 @@ impl State {
         let awaited = announced
             .iter()
             .filter(|(_, name, target)| original.subscription.covers_credential(name, target));
-        self.compact_receipts(consumer, awaited.map(|(revision, ..)| *revision));
+        self.compact_receipts(consumer, missed, awaited.map(|(revision, ..)| *revision));
         consumer.waived = consumer.waived.split_off(&(consumer.enforced.cursor() + 1));
     }
 

@@ -117,7 +117,9 @@ impl Apply for WaiveReceipt {
             state
                 .outstanding_events(consumer)
                 .map(|event| event.revision)
-                .chain(consumer.missed_revocations.iter().copied().filter(|it| !consumer.has_settled(*it)))
+                .chain(
+                    state.missed_revocations_of(consumer).into_iter().filter(|it| !consumer.has_settled(*it)),
+                )
                 .chain(temporary.copied())
                 .chain(unswitched)
                 .collect()
@@ -166,7 +168,7 @@ impl State {
     }
 
     fn check_event_is_for_consumer(&self, consumer: &Consumer, revision: u64) -> Result<(), Refusal> {
-        if consumer.missed_revocations.contains(&revision) {
+        if self.missed_revocations_of(consumer).contains(&revision) {
             return Ok(());
         }
         let Some(event) = self.events().get(&revision) else {

@@ -111,7 +111,7 @@ pub struct Consumer {
     /// What is known of its replicas that send no instance name.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub(crate) unnamed_streams: UnnamedStreams,
-    /// The events of revocations that were pruned before it enforced them. Bounded.
+    /// The events of revocations that were pruned before it enforced them. Only the oldest are stored.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub(crate) missed_revocations: BTreeSet<u64>,
     /// The events of open rotations that its subscription came to cover later. They count as enforced, but prove nothing.

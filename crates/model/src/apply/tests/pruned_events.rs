@@ -7,10 +7,14 @@ use crate::{
         AcknowledgeEvents, ConsumerAck, PutConsumer, PutCredential, RaiseLevel, Receipt, TriggerSchedule,
         WaiveReceipt,
     },
-    feed::event::{ReasonCode, RevocationSubject},
+    feed::event::{EventKind, EventSubject, ReasonCode, Revocation, RevocationSubject},
     level::Level,
+    name::RevocationId,
     process::attempt::Step,
-    resource::{consumer::Subscription, credential::Strategy},
+    resource::{
+        consumer::{ReceiptStatus, Subscription},
+        credential::Strategy,
+    },
     time::Span,
 };
 
@@ -89,5 +93,42 @@ fn a_later_receipt_does_not_count_for_a_pruned_revocation() {
             assert_eq!(machine.consumer("edge").enforced.cursor(), last);
         }
         assert!(machine.state.is_acked(&revocation), "{instances:?}");
+    }
+}
+
+#[test]
+fn every_missed_revocation_stays_unenforced_and_the_receipts_stay_small() {
+    let cap = u64::try_from(caps::MAX_FAILED_RECEIPTS).unwrap();
+    for (is_required, count) in [(true, cap + 3), (false, cap + 3), (false, 3)] {
+        let case = format!("{is_required}, {count}");
+        let mut machine = Machine::alternating();
+        machine.ok(RaiseLevel { to: Level::NEWEST });
+        machine.ok(consumer("edge", is_required));
+        machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::KeyCompromise));
+        let first = machine.state.revocations().values().next().unwrap().clone();
+        for number in 2..=count {
+            let id = RevocationId(number);
+            let about = EventSubject::Version { credential: name("orders-db"), version: 1 };
+            let revision = machine
+                .state
+                .append_event(EventKind::CredentialRevoked, about, first.code, Some(id), Span::days(30))
+                .unwrap();
+            assert_eq!(revision, number);
+            machine.state.write_revocation(Revocation { id, revisions: vec![revision], ..first.clone() });
+        }
+        machine.state.counters.revocations = count;
+        machine.append_events(caps::MAX_FEED_EVENTS + 20);
+        machine.deliver("edge");
+        let mut enforce = |ranges: &[(u64, u64)]| {
+            assert_eq!(machine.send_receipt("edge", Receipt::Enforced, ranges), []);
+            let edge = machine.consumer("edge");
+            assert!(edge.missed_revocations.len() <= caps::MAX_FAILED_RECEIPTS, "{case}");
+            let status = machine.state.receipt_status(&edge, count, true).0;
+            (status, edge.enforced.cursor(), edge.enforced.ranges().len())
+        };
+        let later = [2, 4, 6].map(|offset| (count + offset, count + offset));
+        assert_eq!(enforce(&later), (ReceiptStatus::Overdue, 0, 1), "{case}");
+        assert_eq!(enforce(&[(1, count - 1)]), (ReceiptStatus::Overdue, count - 1, 1), "{case}");
+        assert_eq!(enforce(&[(count, count)]), (ReceiptStatus::Enforced, count + 6, 0), "{case}");
     }
 }

@@ -6,8 +6,8 @@ use super::{
 };
 use crate::{
     command::{
-        AbortRotation, PutConsumer, PutSchedule, RaiseLevel, RecordSecretRead, StampedCommand,
-        TriggerSchedule, WaiveReceipt,
+        AbortRotation, PutConsumer, PutSchedule, RaiseLevel, RecordSecretRead, RemoveConsumer,
+        StampedCommand, TriggerSchedule, WaiveReceipt,
     },
     level::Level,
     process::{attempt::Step, rotation::RotationStage},
@@ -149,5 +149,43 @@ fn a_subscription_that_grows_during_the_overlap_is_no_acknowledgement() {
         assert!(!machine.rotation(id).is_acknowledged);
         watch_for(&mut machine, id, Span(OVERLAP.0 / 2), &idle());
         assert_eq!(machine.stage(id), RotationStage::Drain);
+    }
+}
+
+#[test]
+fn a_required_consumer_that_comes_after_the_announcement_gets_the_whole_overlap() {
+    for arrival in ["new", "declared again", "subscribed"] {
+        for is_aborted in [false, true] {
+            let mut machine = Machine::alternating();
+            machine.ok(RaiseLevel { to: Level::NEWEST });
+            let mut nightly = schedule("nightly", "orders-db");
+            (nightly.policy.on_overlap_end, nightly.policy.overlap_max) = (OverlapEndAction::Hold, OVERLAP);
+            machine.ok(nightly);
+            machine.ok(consumer("edge", true));
+            if arrival == "declared again" {
+                machine.ok(consumer("late", true));
+            } else if arrival == "subscribed" {
+                machine.ok(target("other"));
+                let subscription =
+                    Subscription { targets: [name("other")].into(), ..Subscription::default() };
+                machine.ok(PutConsumer { subscription, ..consumer("late", true) });
+            }
+            let id = machine.trigger();
+            machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
+            if is_aborted {
+                acknowledge(&mut machine, id);
+                machine.ok(AbortRotation { id, reason: "it fails".into() });
+                machine.perform(id, &[Step::Rollback]);
+            }
+            if arrival == "declared again" {
+                machine.ok(RemoveConsumer { name: name("late") });
+            }
+            machine.ok(consumer("late", true));
+            acknowledge(&mut machine, id);
+            watch_for(&mut machine, id, Span(OVERLAP.0 / 2), &idle());
+            assert_eq!(machine.stage(id), RotationStage::Drain, "{arrival}, {is_aborted}");
+            watch_for(&mut machine, id, OVERLAP, &idle());
+            assert_eq!(machine.stage(id), RotationStage::Retire, "{arrival}, {is_aborted}");
+        }
     }
 }

@@ -9,6 +9,7 @@
 //! - From level 6 on, it also runs its full length while [a lost instance](crate::feed::lost_instance) or
 //!   [an unnamed replica](crate::feed::unnamed_streams) may use the old version, unless that version is exposed. A
 //!   rotation that has no deadline, as of a key ring or a served certificate, waits for them for `overlapMax`.
+//!   The same applies to a required consumer that was declared, or has subscribed, after the new version was announced.
 //! - From level 6 on, consumers that read from Revolve do not represent the readers of a store. Those get the full
 //!   overlap, or the schedule's `overlapMin` if it has one.
 //! - If it expires with a consumer missing or the old version in use, the policy decides: retire, hold or abort.
@@ -101,6 +102,33 @@ impl State {
         notes
     }
 
+    /// Whether a replica may use the old version although no acknowledgement is missing.
+    fn has_unknown_replicas(&self, rotation: &Rotation) -> bool {
+        !self.unknown_replica_notes(rotation).is_empty() || self.has_latecomer(rotation)
+    }
+
+    /// Whether a consumer that would be awaited was declared, or has subscribed, after the announcement. It is never sent
+    /// that event, and its application may have been running with the old version all along.
+    fn has_latecomer(&self, rotation: &Rotation) -> bool {
+        if self.level() < Level::SIXTH {
+            return false;
+        }
+        let Some(credential) = self.credentials().get(&rotation.credential) else { return false };
+        self.consumers().values().any(|consumer| {
+            let is_subscribed = if rotation.ring.is_some() {
+                consumer.holds_key_ring(credential)
+            } else {
+                consumer.subscription.covers_credential(&credential.name, &credential.target)
+            };
+            let must_switch_back = rotation.reverting.as_ref().is_some_and(|it| it.contains(&consumer.name));
+            is_subscribed
+                && (consumer.required || must_switch_back)
+                && self.awaited_revision(rotation, consumer).is_some_and(|revision| {
+                    revision <= consumer.since || consumer.skipped_announcements.contains(&revision)
+                })
+        })
+    }
+
     /// Until when a rotation without a deadline waits for lost instances and unnamed replicas. `None` if it does not, or
     /// no longer does.
     #[must_use]
@@ -117,7 +145,7 @@ impl State {
         let must_wait = deadline > self.now()
             && !rotation.replaces_exposed_value()
             && rotation.retiring.iter().any(|number| self.is_live(&rotation.credential, *number))
-            && !self.unknown_replica_notes(rotation).is_empty();
+            && self.has_unknown_replicas(rotation);
         must_wait.then_some(deadline)
     }
 
@@ -352,7 +380,7 @@ impl State {
     pub fn is_timed_overlap(&self, rotation: &Rotation) -> bool {
         let has_unseen_users = || {
             rotation.readers.store_repairs > 0
-                || (!rotation.replaces_exposed_value() && !self.unknown_replica_notes(rotation).is_empty())
+                || (!rotation.replaces_exposed_value() && self.has_unknown_replicas(rotation))
         };
         self.runs_full_overlap(rotation)
             || (rotation.drain_until.is_some()
