@@ -58,10 +58,48 @@ async fn a_silent_console_is_awaited_only_once() {
 }
 
 mod suite_topologies {
+    use harness::{Proxy, proxy::Reply};
     use model::time::Time;
     use provider_sdk::LoginActivity;
 
     use super::*;
+
+    #[tokio::test]
+    async fn an_idle_client_is_not_hidden_by_a_lost_reply_or_a_standby_that_is_down() {
+        let server = start_server().await;
+        let logins = [("revolve", "administrator"), ("orders_a", PASSWORD)];
+        let pooler = PgBouncer::start_newest(&server, &server, &logins).await;
+        let address = port::loopback(pooler.port());
+        let _idle = connect(address, "orders_a", PASSWORD, "postgres").await.unwrap();
+        let terminate =
+            "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE usename = 'orders_a'";
+        server.admin().await.batch_execute(terminate).await.unwrap();
+        let old = Login::new("orders_a", SecretString::from(PASSWORD));
+
+        let proxy = Proxy::start(address).await;
+        let provider = provider_behind(&server, proxy.port(), Some("pgbouncer"));
+        proxy.lose_reply("SHOW CLIENTS", Reply::Bytes(1));
+        let fault = provider.inspector().logins_since(&old, Time::MAX).await.unwrap_err();
+        assert!(fault.is_partial(), "{fault}");
+
+        // A port that is bound but not listening refuses every connection.
+        let down = tokio::net::TcpSocket::new_v4().unwrap();
+        down.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let application = App(server.address());
+        let mut subject = test_target(&server, &application);
+        subject.params.insert("consumer_port", pooler.port().to_string());
+        subject.params.insert("pooler", "pgbouncer".to_owned());
+        subject.params.insert("standbys", down.local_addr().unwrap().to_string());
+        let access: Material = SecretString::from("administrator").into();
+        let provider =
+            provider_sdk::target::connect(&subject.target(), Some(&access), &NodeSettings::default())
+                .unwrap();
+        let activity = provider.inspector().logins_since(&old, Time::MAX).await;
+        assert!(
+            matches!(&activity, Ok(LoginActivity::Active(clients)) if clients.contains("pooler")),
+            "{activity:?}"
+        );
+    }
 
     #[tokio::test]
     async fn console_closes_only_the_connections_of_the_retired_login() {

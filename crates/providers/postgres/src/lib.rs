@@ -487,15 +487,17 @@ impl Inspector for PostgresProvider {
         let activity =
             self.sample_activity(login, since, SamplingGoal::AllClients(usage::SAMPLE_DURATION)).await;
         match &activity {
-            // The console is optional. `hidden_sessions` reports that it cannot be used, with the cause.
-            Ok(LoginActivity::Idle) => {
-                if let Ok(Some(clients)) = self.find_pooled_clients(&login.principal).await {
-                    return Ok(LoginActivity::Active(clients));
-                }
-            }
-            Err(fault) if fault.cause == Some(provider_sdk::FaultCause::PartlyObserved) => {}
+            Ok(LoginActivity::Idle) => {}
+            Err(fault) if fault.is_partial() => {}
             Ok(LoginActivity::Active(_) | LoginActivity::Unsupported) | Err(_) => return activity,
         }
+        let activity = match self.find_pooled_clients(&login.principal).await {
+            Ok(Some(clients)) => return Ok(LoginActivity::Active(clients)),
+            Err(fault) if fault.class.is_transient() => {
+                activity.and(Err(fault.with_cause(provider_sdk::FaultCause::PartlyObserved)))
+            }
+            Ok(None) | Err(_) => activity,
+        };
         self.require_visible_standbys().await?;
         activity
     }

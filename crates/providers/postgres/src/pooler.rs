@@ -61,11 +61,20 @@ impl PostgresProvider {
 
     /// Describes the login's clients at a declared PgBouncer. An idle one may have no session at the server.
     pub async fn find_pooled_clients(&self, name: &str) -> Result<Option<String>, Fault> {
-        let (Some(console), settings) = (self.open_console().await?, self.connector.settings()) else {
-            return Ok(None);
-        };
-        let addresses = BTreeSet::from_iter(console.find_clients(name, "addr", settings).await?.own);
-        let (pooler, listed) = (settings.consumer_endpoint(), summarize_list(Vec::from_iter(addresses)));
+        let mut opened = self.open_console().await;
+        // One lost connection does not show that the console cannot be used.
+        if opened.as_ref().is_err_and(|fault| fault.class.is_transient()) {
+            opened = self.open_console().await;
+        }
+        // The console is optional. `hidden_sessions` reports that it cannot be used, with the cause.
+        let Ok(Some(console)) = opened else { return Ok(None) };
+        let settings = self.connector.settings();
+        let pooler = settings.consumer_endpoint().to_string();
+        let clients = console
+            .find_clients(name, "addr", settings)
+            .await
+            .map_err(|fault| fault.with_context(&pooler))?;
+        let listed = summarize_list(Vec::from_iter(BTreeSet::from_iter(clients.own)));
         Ok((!listed.is_empty()).then(|| format!("clients of the pooler {pooler} from {listed}")))
     }
 
