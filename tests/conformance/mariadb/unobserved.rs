@@ -1,6 +1,6 @@
 //! What Revolve cannot see does not count as refused, closed or idle.
 
-use harness::{MySql, eventually};
+use harness::{MySql, Proxy, eventually};
 use model::time::Time;
 use provider_sdk::{FaultCause, IssueSeverity, Probe, Requirements, RetireRequest};
 use tokio::net::TcpSocket;
@@ -104,6 +104,28 @@ async fn a_declared_replica_that_is_down_does_not_hide_an_undeclared_one() {
     let closed = connect(&subject).sever(&RetireRequest { login: &leaked, survivor: None }).await.unwrap();
     assert_eq!(closed.missed.len(), 1, "{closed:?}");
     assert!(session.query("SELECT 1").await.is_err());
+}
+
+#[tokio::test]
+async fn an_undeclared_replica_that_drops_connections_is_not_taken_for_a_declared_one() {
+    let down = TcpSocket::new_v4().unwrap();
+    down.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let dropping = Proxy::start(down.local_addr().unwrap()).await;
+    dropping.refuse();
+    let reported_port = format!("--report-port={}", dropping.port());
+    let primary = MySql::mariadb(&["--server-id=1", "--log-bin=changes"]).await;
+    let replica = MySql::mariadb(&["--server-id=2", "--report-host=127.0.0.1", &reported_port]).await;
+    start_mariadb_replication(&replica, &primary).await;
+    primary.run(SETUP).await;
+    eventually("the accounts to be replicated", TIMEOUT, async || {
+        replica.run("SELECT default_role FROM mysql.user WHERE User = 'app_b'").await == "orders"
+    })
+    .await;
+    let application = App(&primary);
+    let mut subject = test_target(&primary, overlapping(), &application);
+    subject.params.insert("endpoints", down.local_addr().unwrap().to_string());
+    let hidden = connect(&subject).inspector().hidden_sessions().await.unwrap();
+    assert!(hidden.as_ref().is_some_and(|it| it.contains(&dropping.address().to_string())), "{hidden:?}");
 }
 
 #[tokio::test]

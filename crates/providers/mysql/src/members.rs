@@ -80,8 +80,9 @@ pub async fn discover(
 
 async fn keep_if_usable(provider: &MySqlProvider, server: Endpoint) -> Option<Endpoint> {
     check_reachable(&server, REACHABILITY_TIMEOUT).await.ok()?;
-    provider.connector.open_admin_session(&server, &provider.admin).await.ok()?;
-    Some(server)
+    // A server that is full or drops the connection may still have sessions and accept logins.
+    let fault = provider.connector.open_admin_session(&server, &provider.admin).await.err();
+    fault.is_none_or(|fault| fault.class.is_transient()).then_some(server)
 }
 
 /// Whether this server is a cluster member that accepts writes and replicates them to the others.
