@@ -80,7 +80,10 @@ pub(crate) enum CoreEvent<'a> {
     /// A declaration no longer allows the tokens that pass this test.
     TokensInvalidated(&'a dyn Fn(&Token) -> bool),
     ScheduleDeclared(&'a CredentialName),
-    ScheduleResumed(&'a CredentialName),
+    /// The credential had no schedule before. Follows `ScheduleDeclared`.
+    ScheduleAdded(&'a CredentialName),
+    /// The credential's paused schedule was resumed or removed.
+    PauseEnded(&'a CredentialName),
     /// The deferred rotation of this credential, or of any, may be allowed to start now.
     StartLimitsChanged(Option<&'a CredentialName>),
     /// A consumer's new or changed row, which the hook writes.
@@ -113,7 +116,7 @@ pub(crate) enum CoreEvent<'a> {
     /// The identity still has its previous owner.
     OwnerChanging(&'a IdentityName),
     /// A rotation has settled, or an abort has ended that another rotation has to follow.
-    RotationSettled(&'a CredentialName),
+    NextRotationAllowed(&'a CredentialName),
     RevocationWritten(&'a Revocation),
     /// `leases` were open before the revocation.
     IdentityRevoked {
@@ -188,9 +191,13 @@ pub(crate) fn announce(state: &mut State, event: CoreEvent<'_>) {
             template.revoke_broader_leases(state, actor);
             template.revoke_leases_outside_gates(state, actor);
         }
-        CoreEvent::ScheduleResumed(credential) => state.rotate_after_pause(credential),
+        CoreEvent::ScheduleAdded(credential) => state.start_postponed_reissue(credential),
+        CoreEvent::PauseEnded(credential) => {
+            state.rotate_after_pause(credential);
+            state.start_postponed_reissue(credential);
+        }
         CoreEvent::OwnerChanging(identity) => state.remember_departed_owner(identity),
-        CoreEvent::RotationSettled(credential) => state.rotate_if_exposed(credential),
+        CoreEvent::NextRotationAllowed(credential) => state.rotate_if_exposed(credential),
         CoreEvent::RevocationWritten(revocation) => state.end_fixed_passwords(revocation),
         CoreEvent::IdentityRevoked { identity, leases } => after_identity_revoked(state, identity, leases),
         CoreEvent::UsageMeasured(job, measured) => after_usage_measured(state, job, measured),
@@ -321,6 +328,11 @@ pub(crate) fn owner_left_at(state: &State, owner: &str) -> Option<Time> {
 /// Whether a person who has left knows a value of the credential that still works.
 pub(crate) fn is_exposed(state: &State, credential: &Credential) -> bool {
     state.exposing_departure(credential).is_some()
+}
+
+/// Whether a person who has left has read this version.
+pub(crate) fn is_version_exposed(state: &State, credential: &CredentialName, version: u32) -> bool {
+    state.was_read_by_leaver(credential, version)
 }
 
 /// Whether a version has an open incident, whatever the response to it is.

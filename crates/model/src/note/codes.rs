@@ -387,4 +387,5 @@ note_codes! {
         what changed the old login at the target. `revolve rotation get` shows what has failed.",
     FailureRecurs "the old login is kept, because consumer `{consumer}` keeps failing after it has started with the new \
         version: {detail}",
+    RollbackForced "rollback requested again, so it continues without comparing rights: {reason}",
 }

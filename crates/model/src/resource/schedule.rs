@@ -307,9 +307,13 @@ impl Apply for PutSchedule {
         if old == Some(&schedule) {
             return Ok(CommandEffect::Unchanged);
         }
+        let is_new = old.is_none();
         state.write_schedule(schedule);
         state.plan_early_run(&self.credential);
         hooks::announce(state, CoreEvent::ScheduleDeclared(&self.credential));
+        if is_new {
+            hooks::announce(state, CoreEvent::ScheduleAdded(&self.credential));
+        }
         Ok(CommandEffect::Changed)
     }
 }
@@ -349,13 +353,10 @@ impl Apply for RemoveSchedule {
     }
 
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
-        state.require_schedule(&self.name)?;
-        let removed = state.write_with_timer(Timer::Schedule(self.name.clone()), |state| {
-            state.resource.schedules.remove(&self.name)
-        });
-        if let Some(schedule) = removed {
-            state.index.remove_schedule(&schedule);
-            hooks::announce(state, CoreEvent::StartLimitsChanged(Some(&schedule.credential)));
+        let schedule = state.require_schedule(&self.name)?.clone();
+        state.remove_schedule(&self.name);
+        if schedule.paused.is_some() {
+            hooks::announce(state, CoreEvent::PauseEnded(&schedule.credential));
         }
         Ok(CommandEffect::Changed)
     }
@@ -411,7 +412,7 @@ impl Apply for ResumeSchedule {
         schedule.next = schedule.next_after_pause(state.cron_rules(), state.now().plus(Span(1)));
         let credential = schedule.credential.clone();
         state.write_schedule(schedule);
-        hooks::announce(state, CoreEvent::ScheduleResumed(&credential));
+        hooks::announce(state, CoreEvent::PauseEnded(&credential));
         Ok(CommandEffect::Changed)
     }
 }
@@ -421,6 +422,15 @@ impl State {
         self.schedules()
             .get(name)
             .ok_or_else(|| Refusal::new(Code::UnknownSchedule, format!("there is no schedule `{name}`")))
+    }
+
+    /// Starts no rotation that the schedule's pause has postponed.
+    pub(crate) fn remove_schedule(&mut self, name: &ScheduleName) {
+        let timer = Timer::Schedule(name.clone());
+        if let Some(schedule) = self.write_with_timer(timer, |state| state.resource.schedules.remove(name)) {
+            self.index.remove_schedule(&schedule);
+            hooks::announce(self, CoreEvent::StartLimitsChanged(Some(&schedule.credential)));
+        }
     }
 
     pub(crate) fn write_schedule(&mut self, schedule: Schedule) {

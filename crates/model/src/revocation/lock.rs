@@ -99,7 +99,7 @@ impl Apply for UnlockIdentity {
             return refuse(Code::NotLocked, format!("identity `{}` is not locked", self.name));
         };
         for id in holds {
-            LiftRevocation { id, reason: self.reason.clone() }.apply(state, &actor.into())?;
+            LiftRevocation { id, reason: self.reason.clone() }.lift(state, actor)?;
         }
         let credentials = state.credentials().values().filter(|credential| credential.identity == self.name);
         let credentials: Vec<CredentialName> =
@@ -134,14 +134,33 @@ impl State {
         (!has_live_version && self.is_locked(identity)).then_some(identity)
     }
 
+    /// Replaces what a lock has withdrawn, if `id` was its hold. Both have the same time and subject, which tells a lock
+    /// from a plain hold during which someone has withdrawn a credential.
+    pub(super) fn rotate_if_lock_lifted(&mut self, id: RevocationId) {
+        let Some(hold) = self.revocations().get(&id).cloned() else { return };
+        let RevocationSubject::Identity(identity) = &hold.subject else { return };
+        if self.level() < Level::SIXTH || self.is_locked(identity) {
+            return;
+        }
+        let is_from_lock = |it: &Revocation| it.at == hold.at && it.subject == hold.subject;
+        let credentials: Vec<CredentialName> = self.index.credentials_of(identity).cloned().collect();
+        for credential in credentials {
+            if self.withdrawal_of(&credential).is_some_and(is_from_lock) {
+                self.rotate_after_unlock(&credential, hold.at);
+            }
+        }
+    }
+
     /// Starts a new version if the lock revoked the last one or cancelled its replacement. A credential that was
     /// withdrawn before the lock stays so.
     fn rotate_after_unlock(&mut self, credential: &CredentialName, locked_at: Time) {
         let rotation = self.credentials().get(credential).and_then(|credential| credential.rotation);
-        // After an abort, the newest version is not the last one that was revoked.
-        let considered = if self.level() >= Level::SIXTH { usize::MAX } else { 1 };
-        let revoked_at =
-            self.versions_of(credential).rev().take(considered).filter_map(|it| it.revoked).max();
+        let revoked_at = if self.level() >= Level::SIXTH {
+            // After an abort, the newest version is not the last one that was revoked.
+            self.versions_of(credential).filter_map(|it| it.revoked).max()
+        } else {
+            self.versions_of(credential).next_back().and_then(|it| it.revoked)
+        };
         let has_live_version = self.versions_of(credential).any(|version| version.state.is_live());
         if has_live_version
             || !(revoked_at >= Some(locked_at) || self.was_replacement_due(credential, locked_at))

@@ -76,7 +76,15 @@ impl Apply for LiftRevocation {
     }
 
     fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
-        let actor = actor.principal.as_str();
+        let effect = self.lift(state, actor.principal.as_str())?;
+        state.rotate_if_lock_lifted(self.id);
+        Ok(effect)
+    }
+}
+
+impl LiftRevocation {
+    /// Ends the hold, without replacing what a lock has revoked.
+    fn lift(&self, state: &mut State, actor: &str) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         let Some(revocation) = state.revocations().get(&self.id).cloned() else {
             return refuse(Code::UnknownRevocation, format!("there is no revocation {}", self.id));
@@ -113,6 +121,7 @@ impl Apply for LiftRevocation {
         }
         for (credential, numbers) in &held_versions {
             state.resume_rotation_after_hold(credential, numbers);
+            state.start_postponed_reissue(credential);
         }
         Ok(CommandEffect::Revoked { id: self.id, revisions })
     }

@@ -11,7 +11,7 @@ use super::{
 use crate::{
     command::{
         AbortRotation, ConfirmConnections, ConnectInstance, PutCredential, PutStore, RaiseLevel,
-        RecordSecretRead, ReportDelivery, ReportInstance, WaiveReceipt,
+        RecordDeparture, RecordSecretRead, ReportDelivery, ReportInstance, WaiveReceipt,
     },
     features::leaks::fingerprint::LeakSubject,
     feed::{
@@ -377,15 +377,31 @@ fn every_rollback_compares_rights_until_a_person_overrides_that() {
                 rollout.machine.attempt(job, Step::Rollback, failed(FailureClass::Unreachable, Span(0)));
             }
             rollout.machine.ok(abort(id));
-            assert!(must_compare(&rollout), "nobody has been told of other rights yet");
+            assert!(must_compare(&rollout), "no attempt has compared the rights yet");
             rollout.machine.attempt(job, Step::Rollback, kept(reason));
             assert!(must_compare(&rollout));
             assert_eq!(rollout.machine.credential().current, Some(2));
             rollout.machine.ok(abort(id));
             assert!(!must_compare(&rollout));
+            let note = rollout.machine.rotation(id).history.last().unwrap().note.describe();
+            assert!(note.contains("without comparing rights: the old rights are enough"), "{note}");
             rollout.machine.perform(id, &[Step::Rollback]);
             assert_eq!(rollout.machine.credential().current, Some(1));
         }
+    }
+}
+
+#[test]
+fn a_rollback_does_not_wait_for_rights_if_a_person_who_has_left_knows_the_new_version() {
+    for (version, must_compare) in [(1, true), (2, false)] {
+        let Rollout { mut machine, id } = failing_rollout();
+        let (credential, address) = (name("orders-db"), String::new());
+        machine.ok_by("ada", RecordSecretRead { credential, version, reader: None, address });
+        machine.ok(AbortRotation { id, reason: "errors".into() });
+        machine.attempt(Job::Rotation(id), Step::Rollback, kept(KeepReason::OtherRights));
+        assert!(machine.state.must_match_new_version(&machine.rotation(id)));
+        machine.ok(RecordDeparture { owner: "ada".into(), has_left: true, reason: "left".into() });
+        assert_eq!(machine.state.must_match_new_version(&machine.rotation(id)), must_compare, "{version}");
     }
 }
 

@@ -11,8 +11,8 @@ use crate::{
     access::{scope::ChangeScope, token::Role},
     command::{
         AbortRotation, CloseFinding, ConfirmRestore, IssueToken, PauseSchedule, PutCredential, PutIdentity,
-        PutStore, PutTarget, RaiseLevel, RecordDeparture, RecordSecretRead, ReleaseCredential, RemoveStore,
-        RemoveTarget, ResumeSchedule,
+        PutStore, PutTarget, RaiseLevel, RecordDeparture, RecordSecretRead, ReleaseCredential,
+        RemoveSchedule, RemoveStore, RemoveTarget, ResumeSchedule,
     },
     finding::Kind,
     level::Level,
@@ -150,15 +150,17 @@ fn a_departure_respects_a_paused_schedule_and_raises_findings() {
 
 #[test]
 fn the_end_of_a_pause_starts_the_rotation_of_a_departure() {
-    for ends_by_itself in [false, true] {
+    for end in ["resumed", "expired", "removed"] {
         let mut machine = machine();
         read(&mut machine, 1);
         let until = Some(machine.now.plus(Span::minutes(10)));
         machine.ok(PauseSchedule { name: name("nightly"), reason: "the sale".into(), until });
         leave(&mut machine, "ada");
         assert_eq!(machine.credential().rotation, None);
-        if ends_by_itself {
+        if end == "expired" {
             machine.wait(Span::minutes(10));
+        } else if end == "removed" {
+            machine.ok(RemoveSchedule { name: name("nightly") });
         } else {
             machine.ok(ResumeSchedule { name: name("nightly") });
         }
@@ -309,6 +311,7 @@ fn a_removal_leaves_the_finding_of_an_exposed_secret_open() {
         machine.ok(PauseSchedule { name: name("nightly"), reason: "the sale".into(), until: None });
         leave(&mut machine, leaver);
         machine.ok(ReleaseCredential { name: name("orders-db"), reason: "managed elsewhere".into() });
+        assert!(machine.state.rotations().is_empty(), "the end of the pause starts no rotation");
         machine.ok(RemoveTarget { name: name("db") });
         machine.ok(RemoveStore { name: name("vault") });
         let findings = findings_of(&machine, Kind::SecretExposed);

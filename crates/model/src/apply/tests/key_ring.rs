@@ -13,9 +13,9 @@ use super::{
 use crate::{
     State,
     command::{
-        AbortRotation, Command, ConfirmRestore, EndJob, LiftRevocation, LockIdentity, PutConsumer,
-        PutCredential, PutTarget, RaiseLevel, Receipt, ReleaseCredential, ReportReencryption, StartJob,
-        TakeTurn, WaiveReceipt,
+        AbortRotation, Command, ConfirmRestore, EndJob, LiftRevocation, LockIdentity, PauseSchedule,
+        PutConsumer, PutCredential, PutTarget, RaiseLevel, Receipt, ReleaseCredential, RemoveSchedule,
+        ReportReencryption, ResumeSchedule, StartJob, TakeTurn, TriggerSchedule, WaiveReceipt,
     },
     feed::event::{
         EventKind::{CredentialRevoked, CredentialRotated, CredentialStaged},
@@ -415,8 +415,8 @@ fn other_user() -> Strategy {
     Strategy::Overlapping { username: "other".into() }
 }
 
-/// A trust bundle in phase 2. Returns its rotation, and that of its certificate `web`.
-fn reissuing() -> (Machine, RotationId, RotationId) {
+/// A trust bundle and its certificate `web`, which has no schedule.
+fn with_certificate() -> Machine {
     let mut machine = without_consumers(KeyRingPolicy::default());
     let profile = Some(ProviderProfile { is_certificate: true, ..Default::default() });
     let params = [("addresses".to_owned(), "web:443".to_owned())].into();
@@ -425,11 +425,69 @@ fn reissuing() -> (Machine, RotationId, RotationId) {
     web.settings.issued_by = Some(name("orders-db"));
     machine.refused(Code::InvalidRequest, web.clone());
     machine.ok(PutCredential { target: name("pki"), ..web });
+    machine
+}
+
+/// A trust bundle in phase 2. Returns its rotation, and that of its certificate `web`.
+fn reissuing() -> (Machine, RotationId, RotationId) {
+    let mut machine = with_certificate();
     machine.ok(schedule("web", "web"));
     let id = machine.trigger();
     machine.run(id);
     let reissue = machine.state.blocking_rotation(&name("web")).unwrap();
     (machine, id, reissue)
+}
+
+#[test]
+fn a_postponed_reissue_starts_when_its_obstacle_is_gone() {
+    type Change = fn(&mut Machine);
+    fn rotation(machine: &Machine) -> Option<RotationId> {
+        machine.state.blocking_rotation(&name("web"))
+    }
+    let obstacles: [(&str, Change, Change); 4] = [
+        (
+            "no schedule",
+            |it| drop(it.ok(RemoveSchedule { name: name("web") })),
+            |it| drop(it.ok(schedule("web", "web"))),
+        ),
+        (
+            "pause",
+            |it| drop(it.ok(PauseSchedule { name: name("web"), reason: "the sale".into(), until: None })),
+            |it| drop(it.ok(ResumeSchedule { name: name("web") })),
+        ),
+        (
+            "hold",
+            |it| drop(it.ok(revoke(RevocationSubject::Credential(name("web")), ReasonCode::Hold))),
+            |it| drop(it.ok(LiftRevocation { id: RevocationId(1), reason: "false alarm".into() })),
+        ),
+        (
+            "abort",
+            |it| {
+                it.ok(TriggerSchedule { name: name("web") });
+                let id = rotation(it).unwrap();
+                it.perform(id, &[Step::Prepare, Step::Install]);
+                it.ok(abort(id));
+            },
+            |it| {
+                let id = rotation(it).unwrap();
+                it.run(id);
+            },
+        ),
+    ];
+    for (case, obstruct, clear) in obstacles {
+        let mut machine = with_certificate();
+        machine.ok(schedule("web", "web"));
+        obstruct(&mut machine);
+        let earlier = rotation(&machine);
+        let id = machine.trigger();
+        machine.run(id);
+        assert_eq!(rotation(&machine), earlier, "{case}");
+        clear(&mut machine);
+        let reissue = rotation(&machine).expect(case);
+        assert_eq!(machine.stage(reissue), Stage::Prepare, "{case}");
+        machine.ok(abort(reissue));
+        assert_eq!(rotation(&machine), None, "a later abort stands: {case}");
+    }
 }
 
 #[test]

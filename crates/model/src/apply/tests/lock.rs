@@ -237,3 +237,33 @@ fn unlocking_gives_the_replacement_that_the_lock_cancelled() {
     machine.run(machine.credential().rotation.expect("a rotation has started"));
     assert_eq!(machine.credential().current, Some(2));
 }
+
+#[test]
+fn lifting_a_hold_replaces_only_what_its_lock_has_revoked_from_level_6() {
+    use crate::level::Level;
+    let orders = || RevocationSubject::Identity(name("orders"));
+    for (level, is_lock, is_retired, expected) in [
+        (Level::SIXTH, true, true, Some(2)),
+        (Level::SIXTH, true, false, Some(2)),
+        (Level::SIXTH, false, true, None),
+        (Level::FIFTH, true, true, None),
+    ] {
+        let mut machine = Machine::alternating();
+        machine.ok(crate::command::RaiseLevel { to: level });
+        let effect =
+            if is_lock { machine.ok(lock("orders")) } else { machine.ok(revoke(orders(), ReasonCode::Hold)) };
+        let CommandEffect::Revoked { id, .. } = effect else { panic!("{effect:?}") };
+        machine.wait(Span::seconds(1));
+        if !is_lock {
+            machine.ok(revoke(orders(), ReasonCode::PrivilegeWithdrawn));
+        }
+        if is_retired {
+            machine.run(machine.credential().rotation.unwrap());
+        }
+        machine.ok(LiftRevocation { id, reason: "over".into() });
+        if let Some(rotation) = machine.credential().rotation {
+            machine.run(rotation);
+        }
+        assert_eq!(machine.credential().current, expected, "{level:?}, {is_lock}, {is_retired}");
+    }
+}

@@ -398,6 +398,11 @@ impl State {
         })
     }
 
+    pub(crate) fn was_read_by_leaver(&self, name: &CredentialName, number: u32) -> bool {
+        let Some(credential) = self.credentials().get(name) else { return false };
+        self.departed_readers(credential).any(|(version, _)| version.number == number)
+    }
+
     /// Whether one of two alternating users still has its password from before Revolve managed it.
     fn has_unrotated_user(&self, credential: &Credential) -> bool {
         // A version that was verified has replaced its user's password, even if its rotation was then aborted.

@@ -57,7 +57,7 @@ impl Apply for AbortRotation {
         if state.is_rollback_stopped_by_rights(&rotation) {
             rotation.is_rollback_forced = true;
             rotation.progress.retry = rotation.progress.retry.reset();
-            state.add_history_entry(&mut rotation, note!(AbortRequested, self.reason));
+            state.add_history_entry(&mut rotation, note!(RollbackForced, self.reason));
             state.write_rotation(rotation);
             return Ok(CommandEffect::Changed);
         }
@@ -273,11 +273,9 @@ impl State {
         if stage.is_terminal() {
             self.prune_finished_rotations(&credential);
         }
-        if stage == RotationStage::Settled {
-            hooks::announce(self, CoreEvent::RotationSettled(&credential));
+        if stage == RotationStage::Settled || (stage == RotationStage::Aborted && owes_replacement) {
+            hooks::announce(self, CoreEvent::NextRotationAllowed(&credential));
             self.reissue_if_outdated(&credential);
-        } else if stage == RotationStage::Aborted && owes_replacement {
-            hooks::announce(self, CoreEvent::RotationSettled(&credential));
         }
         self.check_issuer_wait(self.issuer_of(&credential));
     }

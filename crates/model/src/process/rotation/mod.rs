@@ -171,7 +171,7 @@ pub struct Rotation {
     /// Whether a person wants to return to the old version although the comparison of rights has stopped the rollback.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub is_rollback_forced: bool,
-    /// Whether a value was exposed during the abort, so that another rotation has to follow it.
+    /// Whether a value was exposed or a certificate became outdated during the abort, so that another rotation has to follow.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub is_replacement_due: bool,
 }

@@ -57,6 +57,7 @@ impl State {
             self.is_live(&rotation.credential, new)
                 && !self.is_held(&rotation.credential, new)
                 && !hooks::is_leaked(self, &rotation.credential, new)
+                && !hooks::is_version_exposed(self, &rotation.credential, new)
         };
         rotation.stage == RotationStage::Rollback
             && rotation.published_revision.is_some()
@@ -72,8 +73,8 @@ impl State {
             && rotation.progress.retry.last_failure.as_ref().is_some_and(|it| it.kept.is_some())
     }
 
-    /// Lets another rotation follow an abort that is under way, because that keeps the exposed value. A person who aborts
-    /// after the exposure has decided against its replacement.
+    /// Lets another rotation follow an abort that is under way, because that keeps an exposed value or an outdated
+    /// certificate. A person who aborts later has decided against the replacement.
     pub(crate) fn replace_after_abort(&mut self, credential: &CredentialName) {
         if self.level() >= Level::SIXTH
             && let Some(rotation) = self.open_rotation_of(credential).filter(|it| it.is_aborting())

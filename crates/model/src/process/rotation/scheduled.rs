@@ -231,7 +231,7 @@ impl State {
         (schedule.paused, schedule.paused_until) = (None, None);
         let credential = schedule.credential.clone();
         self.write_schedule(schedule);
-        hooks::announce(self, CoreEvent::ScheduleResumed(&credential));
+        hooks::announce(self, CoreEvent::PauseEnded(&credential));
         self.audit_system_change(before, "schedule.resume", object, format!("the pause ended at {end}"));
     }
 

@@ -44,8 +44,17 @@ impl State {
         }
         for name in self.index.certificates_of(&rotation.credential).cloned().collect::<Vec<_>>() {
             self.require_reissue(&name);
+            self.replace_after_abort(&name);
             self.reissue_if_outdated(&name);
             self.retry_stopped_issue(&name);
+        }
+    }
+
+    /// Starts the reissue that a pause, a hold or the lack of a schedule has postponed. An open rotation keeps its overlap,
+    /// and does this when it settles.
+    pub(crate) fn start_postponed_reissue(&mut self, name: &CredentialName) {
+        if self.level() >= Level::SIXTH && !self.is_observing() && self.open_rotation_of(name).is_none() {
+            self.reissue_if_outdated(name);
         }
     }
 
