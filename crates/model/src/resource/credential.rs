@@ -428,19 +428,8 @@ impl State {
             );
             return refuse(Code::Immutable, message);
         }
-        if self.level() >= Level::SIXTH && old.target != command.target {
-            let mut versions = self.versions_of(name).filter(|it| it.state != VersionState::Destroyed);
-            if let Some(server) =
-                versions.find_map(|it| self.former_servers_of(&old.target, it.created).next())
-            {
-                let message = format!(
-                    "the former server `{}` of target `{target}` may still accept credential `{name}`: rotate it before \
-                     you change its target, or run `revolve target forget-old-servers {target} --reason REASON`",
-                    server.address,
-                    target = old.target
-                );
-                return refuse(Code::InUse, message);
-            }
+        if old.target != command.target {
+            self.check_no_former_server(old, "change its target")?;
         }
         if gains_user && let Some(id) = old.rotation {
             let message = format!(
@@ -449,6 +438,24 @@ impl State {
             return refuse(Code::InUse, message);
         }
         Ok(())
+    }
+
+    /// Only the target knows its former servers, and only for the versions that existed when it left them.
+    fn check_no_former_server(&self, credential: &Credential, action: &str) -> Result<(), Refusal> {
+        if self.level() < Level::SIXTH {
+            return Ok(());
+        }
+        let (name, target) = (&credential.name, &credential.target);
+        let mut versions = self.versions_of(name).filter(|it| it.state != VersionState::Destroyed);
+        let Some(server) = versions.find_map(|it| self.former_servers_of(target, it.created).next()) else {
+            return Ok(());
+        };
+        let message = format!(
+            "the former server `{}` of target `{target}` may still accept credential `{name}`: rotate it before \
+             you {action}, or run `revolve target forget-old-servers {target} --reason REASON`",
+            server.address
+        );
+        refuse(Code::InUse, message)
     }
 
     fn check_adoption(&self, command: &PutCredential, adopt: &AdoptedSecret) -> Result<(), Refusal> {

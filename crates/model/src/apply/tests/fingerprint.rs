@@ -16,9 +16,9 @@ use crate::{
     caps,
     cluster::key::FingerprintKey,
     command::{
-        AddFingerprintKey, AdoptedSecret, AttachFingerprints, Command, IssueToken, PruneHistory,
-        PutCredential, RaiseLevel, RecordDeparture, RecordSecretRead, RefreshToken, ReleaseCredential,
-        RevokeToken,
+        AddFingerprintKey, AdoptedSecret, AttachFingerprints, Command, IssueToken, LiftRevocation,
+        PruneHistory, PutCredential, RaiseLevel, RecordDeparture, RecordSecretRead, RefreshToken,
+        ReleaseCredential, RemoveIdentity, RevokeToken,
     },
     features::leaks::fingerprint::{
         EndedValue, FingerprintedValue, LeakSubject, RemovedSubject, SubjectFingerprints,
@@ -259,13 +259,56 @@ fn readers_follow_a_value_to_another_identity() {
 }
 
 #[test]
+fn readers_follow_a_value_to_any_name() {
+    for (text, next_version) in [("orders-db", 2), ("billing-db", 1)] {
+        for (number, removes_identity) in [(7, false), (7, true), (8, false), (8, true)] {
+            let mut machine = with_adopted_value();
+            let (credential, address) = (name("orders-db"), String::new());
+            machine.ok_by("ada", RecordSecretRead { credential, version: 1, reader: None, address });
+            machine.ok(ReleaseCredential { name: name("orders-db"), reason: "moved".into() });
+            if removes_identity {
+                machine.ok(RemoveIdentity { name: name("orders") });
+            }
+            machine.ok(identity("billing"));
+            let adopt =
+                Some(AdoptedSecret { version: next_version, sealed: value(number), ..adopt(&single()) });
+            machine.ok(PutCredential { name: name(text), adopt, ..adoption("billing", next_version) });
+            machine.ok(RecordDeparture { owner: "ada".into(), has_left: true, reason: "left".into() });
+            let exposed = finding_objects(&machine, Kind::SecretExposed).len();
+            assert_eq!(exposed, usize::from(number == 7), "{text}, {number}, {removes_identity}");
+        }
+    }
+}
+
+#[test]
 fn a_hold_outlives_a_release_and_its_event() {
-    let mut machine = with_adopted_value();
-    machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::Hold));
-    machine.state.prune_event(machine.state.revision());
-    machine.ok(ReleaseCredential { name: name("orders-db"), reason: "moved".into() });
-    let found = machine.state.find_ended_values([Some(&value(7))]);
-    assert_eq!(found, [Some(EndedValue::Revoked("orders-db@1".into()))]);
+    let subjects = [
+        RevocationSubject::Version(name("orders-db"), 1),
+        RevocationSubject::Credential(name("orders-db")),
+        RevocationSubject::Credentials([name("orders-db")].into()),
+        RevocationSubject::Identity(name("orders")),
+    ];
+    for subject in subjects {
+        for is_released in [false, true] {
+            let mut machine = with_adopted_value();
+            let effect = machine.ok(revoke(subject.clone(), ReasonCode::Hold));
+            let CommandEffect::Revoked { id, revisions } = effect else { panic!("{effect:?}") };
+            for revision in revisions {
+                machine.state.prune_event(revision);
+            }
+            if is_released {
+                machine.ok(ReleaseCredential { name: name("orders-db"), reason: "moved".into() });
+            }
+            let found = machine.state.find_ended_values([Some(&value(7))]);
+            assert_eq!(found, [Some(EndedValue::Revoked("orders-db@1".into()))], "{subject}, {is_released}");
+            machine.ok(LiftRevocation { id, reason: "false alarm".into() });
+            assert_eq!(
+                machine.state.find_ended_values([Some(&value(7))]),
+                [None],
+                "{subject}, {is_released}"
+            );
+        }
+    }
 }
 
 #[test]
@@ -279,5 +322,24 @@ fn a_former_owner_knows_only_the_value_from_their_time() {
         let adopt = Some(AdoptedSecret { version: 3, sealed: value(number), ..adopt(&single()) });
         machine.ok(PutCredential { adopt, ..credential("orders-db", single()) });
         assert_eq!(finding_objects(&machine, Kind::SecretExposed).len(), exposed, "{number}");
+    }
+}
+
+#[test]
+fn a_former_owner_may_know_a_value_that_cannot_be_compared() {
+    for (first, second) in [(sealed(2), value(7)), (value(7), sealed(2)), (sealed(2), sealed(2))] {
+        let mut machine = with_key(Machine::with_target());
+        machine.ok(RaiseLevel { to: Level::NEWEST });
+        let put = |version, sealed| PutCredential {
+            adopt: Some(AdoptedSecret { version, sealed, ..adopt(&single()) }),
+            ..credential("orders-db", single())
+        };
+        machine.ok(put(1, first));
+        machine.ok(RecordDeparture { owner: "payments".into(), has_left: true, reason: "left".into() });
+        machine.ok(crate::command::PutIdentity { owner: "ledger".into(), ..identity("orders") });
+        machine.run(machine.credential().rotation.unwrap());
+        machine.ok(ReleaseCredential { name: name("orders-db"), reason: "moved".into() });
+        machine.ok(put(3, second));
+        assert_eq!(finding_objects(&machine, Kind::SecretExposed), ["credential/orders-db"]);
     }
 }

@@ -6,7 +6,7 @@ use super::{
     name,
 };
 use crate::{
-    command::{ForgetOldServers, PutCredential, PutTarget, RaiseLevel},
+    command::{ForgetOldServers, PutCredential, PutTarget, RaiseLevel, ReleaseCredential},
     level::Level,
     refusal::Code,
     time::Span,
@@ -55,4 +55,19 @@ fn a_credential_does_not_leave_its_former_servers_behind() {
     machine.refused(Code::InUse, moved());
     machine.ok(ForgetOldServers { name: name("db"), reason: "shut down".into() });
     machine.ok(moved());
+}
+
+#[test]
+fn a_credential_is_not_released_while_a_former_server_may_accept_it() {
+    let release = || ReleaseCredential { name: name("orders-db"), reason: "moved".into() };
+    for level in [Level::FIFTH, Level::SIXTH] {
+        let mut machine = Machine::alternating();
+        machine.ok(RaiseLevel { to: level });
+        declare_at(&mut machine, "new.internal");
+        if level == Level::SIXTH {
+            machine.refused(Code::InUse, release());
+            machine.ok(ForgetOldServers { name: name("db"), reason: "shut down".into() });
+        }
+        machine.ok(release());
+    }
 }

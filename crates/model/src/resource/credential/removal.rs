@@ -93,6 +93,7 @@ impl Apply for ReleaseCredential {
                 format!("credential `{}` is being rotated by {id}: wait for its end, or abort it", self.name);
             return refuse(Code::RotationInFlight, message);
         }
+        state.check_no_former_server(state.require_credential(&self.name)?, "release it")?;
         hooks::announce(state, CoreEvent::CredentialReleased(&self.name));
         if let Some(schedule) = state.index.schedule_of(&self.name).cloned() {
             let removal = RemoveSchedule { name: schedule };

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::LeakSubject;
+use super::{LeakSubject, ReleasedValue};
 use crate::{
     State,
-    feed::event::{EventSubject, RevocationSubject},
+    feed::event::{EventSubject, Revocation, RevocationSubject},
     level::Level,
+    name::{CredentialName, IdentityName},
     resource::credential::{PutCredential, Version},
     sealed::Ciphertext,
 };
@@ -52,30 +53,43 @@ impl State {
         })
     }
 
-    /// People who have read a released credential still know its value when it is adopted again.
+    /// Keeps the identity and the readers of a credential with its fingerprints. Must be called before it is released.
+    pub(crate) fn remember_released_values(&mut self, name: &CredentialName) {
+        if self.level() < Level::SIXTH {
+            return;
+        }
+        let Some(identity) = self.credentials().get(name).map(|it| it.identity.clone()) else { return };
+        let with_value = self.versions_of(name).filter(|it| it.sealed.is_some());
+        for number in Vec::from_iter(with_value.map(|it| it.number)) {
+            let read_by = self.people_who_read(&identity, name, |read| read == number);
+            let released = Some(ReleasedValue { identity: identity.clone(), read_by });
+            let subject = LeakSubject::Version(name.clone(), number);
+            let fingerprints = self.version_fingerprints(name, number);
+            self.features.leaks.fingerprints.update(&subject, |row| row.released = released);
+            self.index.features.add_released_value(&subject, &fingerprints);
+        }
+    }
+
+    /// People who have read a released credential still know its value when it is adopted again, under any name.
     pub(crate) fn inherit_reads(&mut self, put: &PutCredential) {
         if self.level() < Level::FIFTH {
             return;
         }
         let Some(adopt) = &put.adopt else { return };
-        // A release is the only way to move a credential to another identity.
-        let activities = if self.level() >= Level::SIXTH && adopt.version > 1 {
-            Vec::from_iter(self.identity_activities().values())
-        } else {
-            Vec::from_iter(self.identity_activities().get(&put.identity))
+        let adopted = Vec::from_iter(adopt.sealed.fingerprints());
+        let may_have_same_value = |number: u32| {
+            let known = self.version_fingerprints(&put.name, number);
+            let cannot_compare = known.is_empty() || adopted.is_empty();
+            (cannot_compare && self.level() >= Level::SIXTH) || adopted.iter().any(|it| known.contains(it))
         };
-        let latest = activities.iter().filter_map(|it| it.read_by.get(&put.name)).flatten();
-        let earlier = activities.iter().flat_map(|it| &it.also_read).filter(|(name, ..)| *name == put.name);
-        let has_same_value = |number: u32| {
-            let known = self.fingerprints().get(&LeakSubject::Version(put.name.clone(), number));
-            known.is_some_and(|row| adopt.sealed.fingerprints().any(|value| row.values.contains(&value)))
-        };
-        let reads = latest.chain(earlier.map(|(_, person, number)| (person, number)));
-        let people: Vec<_> =
-            reads.filter(|(_, number)| has_same_value(**number)).map(|(person, _)| person.clone()).collect();
         let is_original = self
             .versions_of(&put.name)
-            .any(|it| it.number < adopt.version && it.is_adopted() && has_same_value(it.number));
+            .any(|it| it.number < adopt.version && it.is_adopted() && may_have_same_value(it.number));
+        // Only the identity knows the readers of a value that has no fingerprint, or was released below level 6.
+        let mut people = self.people_who_read(&put.identity, &put.name, may_have_same_value);
+        let subjects = adopted.iter().flat_map(|it| self.index.features.released_with(*it));
+        let released = subjects.filter_map(|subject| self.released_value(subject));
+        people.extend(released.flat_map(|it| &it.read_by).cloned());
         let activity = self.identity_activities().get(&put.identity);
         if !is_original && activity.is_some_and(|it| it.former_owners.contains_key(&put.name)) {
             self.update_activity(&put.identity, |it| drop(it.former_owners.remove(&put.name)));
@@ -83,6 +97,23 @@ impl State {
         for person in people {
             self.record_read_by_person(&put.name, adopt.version, &person);
         }
+    }
+
+    fn people_who_read(
+        &self,
+        identity: &IdentityName,
+        credential: &CredentialName,
+        is_selected: impl Fn(u32) -> bool,
+    ) -> BTreeSet<String> {
+        let Some(activity) = self.identity_activities().get(identity) else { return BTreeSet::new() };
+        let latest = activity.read_by.get(credential).into_iter().flatten();
+        let earlier = activity.also_read.iter().filter(|(name, ..)| name == credential);
+        let reads = latest.chain(earlier.map(|(_, person, number)| (person, number)));
+        reads.filter(|(_, number)| is_selected(**number)).map(|(person, _)| person.clone()).collect()
+    }
+
+    fn released_value(&self, subject: &LeakSubject) -> Option<&ReleasedValue> {
+        self.fingerprints().get(subject)?.released.as_ref()
     }
 
     fn end_of(&self, subject: &LeakSubject, revocations: &BTreeSet<u64>) -> Option<EndedValue> {
@@ -95,27 +126,40 @@ impl State {
         let Some(version) = self.versions().get(&(credential.clone(), number)) else {
             return Some(EndedValue::Retired(name()));
         };
-        // A hold outlives the release of its credential.
-        let about = EventSubject::Version { credential: credential.clone(), version: number };
-        let mut held =
-            self.active_holds().flat_map(|hold| &hold.revisions).filter_map(|at| self.events().get(at));
         if version.revoked_revision.is_some_and(|at| revocations.contains(&at))
-            || held.any(|event| event.about == about)
-            || (version.revoked_revision.is_none()
-                && self.active_holds().any(|it| names_version(&it.subject, version)))
+            || self.active_holds().any(|hold| self.has_held(hold, version))
         {
             return Some(EndedValue::Revoked(name()));
         }
         (version.revoked_revision.is_some() || version.refused.is_some()).then(|| EndedValue::Retired(name()))
     }
-}
 
-/// Whether the subject covers a version without reference to its credential's declaration, which may be gone.
-fn names_version(subject: &RevocationSubject, version: &Version) -> bool {
-    match subject {
-        RevocationSubject::Version(name, number) => *name == version.credential && *number == version.number,
-        RevocationSubject::Credential(name) => *name == version.credential,
-        RevocationSubject::Credentials(names) => names.contains(&version.credential),
-        RevocationSubject::Identity(_) | RevocationSubject::Grant(_) => false,
+    /// Whether a hold covers a version, or did until that ended. A hold outlives the release of its credential.
+    fn has_held(&self, hold: &Revocation, version: &Version) -> bool {
+        let had_ended = version.revoked_revision.is_some() && version.revoked.is_some_and(|at| at < hold.at);
+        if had_ended {
+            return false;
+        }
+        let (credential, number) = (&version.credential, version.number);
+        match &hold.subject {
+            RevocationSubject::Version(name, held) => name == credential && *held == number,
+            RevocationSubject::Credential(name) => name == credential,
+            RevocationSubject::Credentials(names) => names.contains(credential),
+            RevocationSubject::Identity(identity) => {
+                if let Some(released) = self.released_value(&LeakSubject::Version(credential.clone(), number))
+                {
+                    return released.identity == *identity;
+                }
+                // A release below level 6 does not record the identity, so only the hold's events show it.
+                let about = EventSubject::Version { credential: credential.clone(), version: number };
+                self.credentials().get(credential).is_some_and(|it| it.identity == *identity)
+                    || hold
+                        .revisions
+                        .iter()
+                        .filter_map(|at| self.events().get(at))
+                        .any(|it| it.about == about)
+            }
+            RevocationSubject::Grant(_) => false,
+        }
     }
 }

@@ -7,6 +7,8 @@ mod commands;
 mod ended;
 mod record;
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 pub use self::commands::{AddFingerprintKey, AttachFingerprints, FingerprintedValue};
@@ -17,7 +19,7 @@ use crate::{
     access::token::Token,
     features::leaks::incident::AdminSecret,
     level::Level,
-    name::{CredentialName, GrantId, TokenName},
+    name::{CredentialName, GrantId, IdentityName, TokenName},
     sealed::{Ciphertext, Fingerprint, SecretLocation},
     stored,
     table::Row,
@@ -65,6 +67,17 @@ pub(crate) struct SubjectFingerprints {
     /// Whether the subject is a grant that was pruned without a proof that its login is refused.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub(crate) is_unproven: bool,
+    /// Set if the subject is a version that still had its value when its credential was released.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub(crate) released: Option<ReleasedValue>,
+}
+
+/// What was known about a value when its credential was released. It outlives the credential and the identity.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReleasedValue {
+    identity: IdentityName,
+    /// The people who have read or supplied it.
+    read_by: BTreeSet<String>,
 }
 
 impl Row for SubjectFingerprints {

@@ -96,7 +96,7 @@ impl State {
         self.features
             .leaks
             .fingerprints
-            .put(subject.clone(), SubjectFingerprints { values, is_unproven: false });
+            .put(subject.clone(), SubjectFingerprints { values, is_unproven: false, released: None });
         true
     }
 
