@@ -148,6 +148,7 @@ pub(crate) fn announce(state: &mut State, event: CoreEvent<'_>) {
             after_credential_declared(state, put, controls_changed)
         }
         CoreEvent::CredentialReleased(credential) => {
+            state.remember_released_values(credential);
             state.close_overlap(credential, note!(ReleasedInOverlap));
             state.abandon_pending_retirements(credential);
         }

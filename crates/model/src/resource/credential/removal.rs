@@ -97,7 +97,7 @@ impl Apply for ReleaseCredential {
         hooks::announce(state, CoreEvent::CredentialReleased(&self.name));
         if let Some(schedule) = state.index.schedule_of(&self.name).cloned() {
             let removal = RemoveSchedule { name: schedule };
-            removal.apply(state, &Actor::default())?;
+            state.remove_schedule(&removal.name);
             // The engine removes only the generation of the command's own object, which is the credential.
             state.remove_generation(&removal.object());
         }
