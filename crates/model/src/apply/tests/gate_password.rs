@@ -22,7 +22,10 @@ use crate::{
     ledger::LedgerChainError,
     level::Level,
     name::RevocationId,
-    process::attempt::PlaceStatus::{self, CannotBeAsked, NotReached, Refused},
+    process::attempt::{
+        PlaceStatus::{self, CannotBeAsked, NotReached, Refused},
+        Step,
+    },
     refusal::Code,
     resource::{consumer::ConsumerSettings, credential::LeakAction, notification::ResourceSelector},
     restore::RestoreParams,
@@ -150,6 +153,37 @@ fn a_listener_that_accepts_a_revoked_value_stays_in_the_evidence_after_the_event
     assert_eq!(evidence(&machine), [(Some("legacy"), PlaceStatus::Works)]);
     machine.state.prune_event(1);
     assert_eq!(evidence(&machine), [(Some("legacy"), PlaceStatus::Works)]);
+}
+
+#[test]
+fn a_pruned_event_keeps_its_revocation_for_a_gate_only_from_level_6() {
+    for level in [Level::FIFTH, Level::SIXTH] {
+        let mut machine = Machine::alternating();
+        machine.ok(RaiseLevel { to: level });
+        let fingerprint = Fingerprint([7; Fingerprint::BYTES]);
+        machine.ok(AddFingerprintKey { sealed: sealed(5) });
+        let values = machine.state.values_without_fingerprints(None).map(|(location, value)| {
+            FingerprintedValue { location, sealed_digest: value.digest(), fingerprints: vec![fingerprint] }
+        });
+        let attach = AttachFingerprints { values: values.collect() };
+        machine.ok(attach);
+        let id = machine.trigger();
+        machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
+        machine.ok(gate("edge"));
+        let mut reported = report(1, false);
+        reported.passwords[0].lookup = Some(fingerprint);
+        machine.ok(reported);
+        machine.ok(revoke(RevocationSubject::Credential(name("orders-db")), ReasonCode::Superseded));
+        let revocation = machine.state.revocations().get(&FIRST).unwrap().clone();
+        assert_eq!(revocation.revisions.len(), 2, "{level:?}");
+        assert!(machine.state.revocations_needed_by_gates()(&revocation), "{level:?}");
+
+        let version = machine.state.versions().get(&(name("orders-db"), 1)).unwrap();
+        let revision = version.revoked_revision.unwrap();
+        machine.state.prune_event(revision);
+        let is_needed = machine.state.revocations_needed_by_gates()(&revocation);
+        assert_eq!(is_needed, level == Level::SIXTH, "{level:?}");
+    }
 }
 
 #[test]

@@ -313,7 +313,10 @@ impl State {
             }
             EventSubject::Grant(id) => LeakSubject::Grant(*id),
         });
-        let is_pruned = |it: &&Version| it.revoked_revision.is_some_and(|at| !self.events().contains(&at));
+        // The result keeps a revocation from being pruned, so it must not change below level 6.
+        let is_pruned = |it: &&Version| {
+            self.level() >= Level::SIXTH && it.revoked_revision.is_some_and(|at| !self.events().contains(&at))
+        };
         let pruned = self.versions_ended_by(revocation, |_| true).into_iter().filter(is_pruned);
         let subjects =
             announced.chain(pruned.map(|it| LeakSubject::Version(it.credential.clone(), it.number)));
