@@ -88,6 +88,7 @@ async fn rabbitmq_passes_the_conformance_suite() {
     let reports = test_target(&broker, false, Some(&application)).run_suite().await;
     assert_covered("rabbitmq", "RabbitMQ 3.10", &reports);
     messages_are_counted_while_their_channel_is_open(&broker).await;
+    a_refusal_names_the_nodes_that_a_refused_admin_cannot_list(&broker).await;
 
     let server = provider(&test_target(&broker, false, None));
     checks::admin_is_never_disabled(&*server, &Login::new("revolve", SecretString::from("administrator")))
@@ -96,6 +97,24 @@ async fn rabbitmq_passes_the_conformance_suite() {
     let issues = server.check(Requirements::rotation(&protected)).await.unwrap();
     assert!(issues.len() == 1 && issues[0].message.contains("`protected`"), "{issues:?}");
     assert_eq!(issues[0].fix.as_deref(), Some("rabbitmqctl set_user_tags operators monitoring"));
+}
+
+async fn a_refusal_names_the_nodes_that_a_refused_admin_cannot_list(broker: &RabbitMq) {
+    let subject = test_target(broker, false, None);
+    let server = provider(&subject);
+    let [current, old] = ["a password of 24 letters", "the old password"]
+        .map(|text| Login::new("shop_a", SecretString::from(text)));
+    server.install(&InstallRequest::initial(&current)).await.unwrap();
+    assert!(matches!(server.probe_everywhere(&old).await[..], [(_, Probe::Refused(_))]));
+
+    let access = SecretString::from("an outdated password").into();
+    let without_admin = target::connect(&subject.target(), Some(&access), &NodeSettings::default()).unwrap();
+    assert!(matches!(without_admin.probe_everywhere(&current).await[..], [(_, Probe::Live)]));
+    let probes = without_admin.probe_everywhere(&old).await;
+    let [(_, Probe::Refused(_)), (place, Probe::Untestable(reason))] = &probes[..] else {
+        panic!("{probes:?}")
+    };
+    assert!(place == "other servers" && reason.contains("`revolve` is refused"), "{probes:?}");
 }
 
 async fn messages_are_counted_while_their_channel_is_open(broker: &RabbitMq) {

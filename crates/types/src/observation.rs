@@ -103,6 +103,8 @@ pub struct TargetSession {
 pub const LOCAL_CLIENT: &str = "its own machine";
 /// The place that stands for the names that a missing role may have now. The text is stored, so it must not change.
 pub const OTHER_NAMES_PLACE: &str = "other role names";
+/// The place that stands for the servers of a target that cannot be listed or located. It is always untestable.
+pub const OTHER_SERVERS_PLACE: &str = "other servers";
 
 /// Splits a right of the form `PRIVILEGE on OBJECT`, as providers list it. A role or an attribute has no object.
 #[must_use]

@@ -89,6 +89,32 @@ async fn start_primary_and_replica() -> (MySql, MySql) {
 }
 
 #[tokio::test]
+async fn a_refusal_names_a_replica_whose_address_is_unknown() {
+    let (primary, replica) = start_primary_and_replica().await;
+    primary.run("REVOKE REPLICATION MASTER ADMIN ON *.* FROM revolve@'%'").await;
+    primary.run("ALTER USER app@'%' IDENTIFIED BY 'leaked' ACCOUNT UNLOCK").await;
+    eventually("the login to be replicated", TIMEOUT, async || replica.open("app", "leaked").await.is_ok())
+        .await;
+    replica.run("STOP SLAVE SQL_THREAD").await;
+    let application = App(&primary);
+    let mut subject = test_target(&primary, overlapping(), &application);
+    let (provider, leaked) = (connect(&subject), login("app", "leaked"));
+    provider.verify(&leaked).await.unwrap();
+    assert!(matches!(provider.probe_everywhere(&leaked).await[..], [(_, Probe::Live)]));
+
+    provider.retire(&RetireRequest { login: &leaked, survivor: None }).await.unwrap();
+    let probes = provider.probe_everywhere(&leaked).await;
+    let [(_, Probe::Refused(_)), (place, Probe::Untestable(reason))] = &probes[..] else {
+        panic!("{probes:?}")
+    };
+    assert!(place == "other servers" && reason.contains("`endpoints`"), "{probes:?}");
+
+    subject.params.insert("endpoints", format!("127.0.0.1:{}", replica.port()));
+    let probes = connect(&subject).probe_everywhere(&leaked).await;
+    assert!(matches!(probes[..], [(_, Probe::Refused(_)), (_, Probe::Live)]), "{probes:?}");
+}
+
+#[tokio::test]
 async fn a_declared_replica_that_is_down_does_not_hide_an_undeclared_one() {
     let (primary, replica) = start_primary_and_replica().await;
     primary.run("ALTER USER app@'%' IDENTIFIED BY 'leaked' ACCOUNT UNLOCK").await;

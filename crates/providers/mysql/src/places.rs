@@ -12,7 +12,7 @@ use provider_sdk::{
 };
 use tokio::time::sleep;
 use types::{
-    observation::{FailureClass, OTHER_NAMES_PLACE},
+    observation::{FailureClass, OTHER_NAMES_PLACE, OTHER_SERVERS_PLACE},
     time::Time,
 };
 
@@ -38,9 +38,15 @@ impl Topology for MySqlProvider {
     }
 
     async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)> {
-        let (mut probes, discovery_fault) = self.probe_each_place(login).await;
+        let (mut probes, discovery) = self.probe_each_place(login).await;
+        let has_unlocated = discovery.as_ref().is_ok_and(|members| members.unlocated_count > 0);
+        if has_unlocated && probes.iter().any(|(_, probe)| matches!(probe, Probe::Refused(_))) {
+            let reason =
+                "a replica or cluster member has no known or trusted address: list it in `endpoints`";
+            probes.push((OTHER_SERVERS_PLACE.to_owned(), Probe::Untestable(reason.into())));
+        }
         // If the discovery failed, a refusal proves nothing: the login may work at places that were not found.
-        if let Some(fault) = discovery_fault
+        if let Err(fault) = discovery
             && let Some((_, probe @ Probe::Refused(_))) = probes.first_mut()
         {
             *probe = Probe::Unknown(fault);
@@ -277,13 +283,16 @@ impl MySqlProvider {
     }
 
     /// Attempts a login at each server, and compares the password with the user's accounts for other hosts.
-    /// Also returns the fault if only the declared servers could be tried.
-    async fn probe_each_place(&self, login: &Login) -> (Vec<(String, Probe)>, Option<Fault>) {
+    /// Also returns the discovered servers, or the fault if only the declared servers could be tried.
+    async fn probe_each_place(
+        &self,
+        login: &Login,
+    ) -> (Vec<(String, Probe)>, Result<DiscoveredMembers, Fault>) {
         let declared = self.connector.servers().iter();
         let mut probes = join_all(declared.map(|server| self.probe_at(server, login))).await;
         let (members, accounts) = match self.inspect_other_places(login).await {
             Ok(discovered) => discovered,
-            Err(fault) => return (probes, Some(fault)),
+            Err(fault) => return (probes, Err(fault)),
         };
         let discovered = members.endpoints.iter().map(|server| async move {
             match self.probe_at(server, login).await {
@@ -296,7 +305,7 @@ impl MySqlProvider {
         });
         probes.extend(join_all(discovered).await);
         probes.extend(accounts);
-        (probes, None)
+        (probes, Ok(members))
     }
 
     /// Returns the discovered servers, and the result of comparing the password with the accounts for other hosts.
@@ -334,17 +343,17 @@ impl MySqlProvider {
     /// Probes a new password at each place, and gives replicas a short time to catch up. Returns nothing if there is
     /// only one place.
     pub(super) async fn probe_after_replication(&self, login: &Login) -> Result<Vec<(String, Probe)>, Fault> {
-        let (mut probes, mut discovery_fault) = self.probe_each_place(login).await;
+        let (mut probes, mut discovery) = self.probe_each_place(login).await;
         for _ in 1..MAX_REPLICA_POLLS {
             if !probes.iter().any(|(_, probe)| matches!(probe, Probe::Refused(_))) {
                 break;
             }
             sleep(POLL_INTERVAL).await;
-            (probes, discovery_fault) = self.probe_each_place(login).await;
+            (probes, discovery) = self.probe_each_place(login).await;
         }
         // An adopted login may lack the rights for the discovery, which is tolerated. A refused admin login is not.
-        if let Some(fault) = discovery_fault
-            .filter(|it| it.class == FailureClass::WrongCredential || !self.lacks_admin_login(login, it))
+        if let Err(fault) = discovery
+            && (fault.class == FailureClass::WrongCredential || !self.lacks_admin_login(login, &fault))
         {
             return Err(fault);
         }

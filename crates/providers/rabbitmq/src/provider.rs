@@ -15,7 +15,7 @@ use provider_sdk::{
 };
 use rustls::ClientConfig;
 use types::{
-    observation::FailureClass,
+    observation::{FailureClass, OTHER_SERVERS_PLACE},
     strategy::Strategy,
     target::SecretPolicy,
     time::Time,
@@ -194,10 +194,13 @@ impl Topology for RabbitMqProvider {
         let down = match self.down_nodes().await {
             Ok(nodes) => nodes,
             // Without the list of nodes, a refusal proves nothing, because a node that is cut off may accept the login.
-            // The exception is a refused admin login: that is reported separately, and must not prevent testing logins.
-            Err(fault)
-                if matches!(probe, Probe::Refused(_)) && fault.class != FailureClass::WrongCredential =>
-            {
+            Err(fault) if matches!(probe, Probe::Refused(_)) => {
+                // A refused admin login must not prevent testing logins, as at a former server.
+                if fault.class == FailureClass::WrongCredential {
+                    let gap =
+                        Probe::Untestable(format!("the nodes of the broker could not be listed: {fault}"));
+                    return vec![(String::new(), probe), (OTHER_SERVERS_PLACE.to_owned(), gap)];
+                }
                 let fault =
                     fault.with_context("one node refuses the login, but the others could not be listed");
                 return vec![(String::new(), Probe::Unknown(fault))];
