@@ -71,6 +71,7 @@ mod renewal;
 mod retention;
 mod retry;
 mod revert;
+mod revived_logins;
 mod revocation;
 mod rotation;
 mod schedule;
