@@ -6,7 +6,7 @@ use super::{
     overlap_watch::{acknowledge, idle, in_overlap_of, in_use, watch_for, with_store},
 };
 use crate::{
-    command::{RecordDeparture, RecordSecretRead},
+    command::{RaiseLevel, RecordDeparture, RecordSecretRead},
     features::leaks::fingerprint::LeakSubject,
     level::Level,
     process::{
@@ -56,4 +56,15 @@ fn a_departure_lets_a_running_overlap_cover_the_caches_of_store_readers() {
         let next = machine.credential().rotation.map(|next| machine.rotation(next).cause);
         assert_eq!(next, (version == 2).then_some(RotationCause::Departure));
     }
+}
+
+#[test]
+fn a_person_who_has_left_before_level_6_cannot_prolong_a_running_overlap() {
+    let (mut machine, id) = in_overlap_of(Span::hours(9), Level::FIFTH, OverlapEndAction::Hold, false);
+    let (credential, address) = (name("orders-db"), String::new());
+    machine.ok_by("ada", RecordSecretRead { credential, version: 1, reader: None, address });
+    machine.ok(RecordDeparture { owner: "ada".into(), has_left: true, reason: "left".into() });
+    machine.ok(RaiseLevel { to: Level::SIXTH });
+    watch_for(&mut machine, id, Span::hours(10), &in_use());
+    assert!(!machine.version_state(1).is_live(), "{:?}", machine.stage(id));
 }

@@ -10,6 +10,7 @@ use crate::{
     apply::truncate_str,
     caps,
     finding::Kind,
+    hooks,
     level::Level,
     name::{CredentialName, RotationId, StoreName},
     note::{Note, NoteCode, note},
@@ -249,6 +250,14 @@ impl State {
         }
         let last = self.rotations().get(&self.index.ended_rotations_of(name).next()?)?;
         Some(self.last_store_write(last))
+    }
+
+    /// A departure below level 6 is not recorded in the rotations that were running then.
+    pub(crate) fn waive_guards_of_exposed_credentials(&mut self) {
+        let exposed = self.credentials().values().filter(|it| hooks::is_exposed(self, it));
+        for id in Vec::from_iter(exposed.filter_map(|it| self.unfinished_rotation(&it.name))) {
+            self.waive_reader_guard(id);
+        }
     }
 
     /// Must be called when the replacement of an exposed value depends on a rotation that is already running.
