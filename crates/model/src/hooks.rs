@@ -147,11 +147,7 @@ pub(crate) fn announce(state: &mut State, event: CoreEvent<'_>) {
         CoreEvent::CredentialDeclared { put, controls_changed } => {
             after_credential_declared(state, put, controls_changed)
         }
-        CoreEvent::CredentialReleased(credential) => {
-            state.remember_released_values(credential);
-            state.close_overlap(credential, note!(ReleasedInOverlap));
-            state.abandon_pending_retirements(credential);
-        }
+        CoreEvent::CredentialReleased(credential) => before_credential_released(state, credential),
         CoreEvent::CredentialRemoved(credential) => {
             state.forget_lost_secret(credential);
             state.remove_control_watch(credential);
@@ -241,6 +237,12 @@ fn after_credential_declared(state: &mut State, put: &PutCredential, controls_ch
         state.restart_control_watch(&put.name);
     }
     state.check_ring_wait_of(&put.name);
+}
+
+fn before_credential_released(state: &mut State, credential: &CredentialName) {
+    state.remember_released_values(credential);
+    state.close_overlap(credential, note!(ReleasedInOverlap));
+    state.abandon_pending_retirements(credential);
 }
 
 fn after_version_published(state: &mut State, rotation: &Rotation, number: u32) {

@@ -2,7 +2,7 @@
 
 use super::{
     findings::finding_objects,
-    machine::{Machine, alternating, consumer, failed, name, overlapping, revoke},
+    machine::{Machine, alternating, consumer, failed, name, overlapping, revoke, schedule},
     places::finding_texts,
 };
 use crate::{
