@@ -59,12 +59,14 @@ fn a_departure_lets_a_running_overlap_cover_the_caches_of_store_readers() {
 }
 
 #[test]
-fn a_person_who_has_left_before_level_6_cannot_prolong_a_running_overlap() {
-    let (mut machine, id) = in_overlap_of(Span::hours(9), Level::FIFTH, OverlapEndAction::Hold, false);
+fn a_person_who_has_left_before_level_6_cannot_hold_up_a_running_rotation() {
+    let mut machine = with_store(Span::hours(9), Span(0), Level::FIFTH, OverlapEndAction::Hold);
+    let id = machine.trigger();
     let (credential, address) = (name("orders-db"), String::new());
     machine.ok_by("ada", RecordSecretRead { credential, version: 1, reader: None, address });
     machine.ok(RecordDeparture { owner: "ada".into(), has_left: true, reason: "left".into() });
     machine.ok(RaiseLevel { to: Level::SIXTH });
+    machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
     watch_for(&mut machine, id, Span::hours(10), &in_use());
-    assert!(!machine.version_state(1).is_live(), "{:?}", machine.stage(id));
+    assert_eq!(machine.stage(id), RotationStage::Retire);
 }
