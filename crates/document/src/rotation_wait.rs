@@ -128,6 +128,8 @@ pub(crate) struct StateFacts<'a> {
     lost_instances: Vec<String>,
     /// See [`State::consumers_with_unnamed_replicas`].
     with_unnamed_replicas: Vec<String>,
+    /// See [`State::late_consumers_of`].
+    late_consumers: Vec<String>,
 }
 
 impl<'a> StateFacts<'a> {
@@ -142,6 +144,7 @@ impl<'a> StateFacts<'a> {
         };
         let late =
             if is_stopped_in_overlap { state.awaited_consumers(rotation).collect() } else { Vec::new() };
+        let newcomers = if has_overlap { state.late_consumers_of(rotation) } else { Vec::new() };
         let absent = late.iter().filter(|consumer| state.has_never_connected(consumer));
         Self {
             archive_problem: rotation.stage.step().and_then(|step| state.archive_problem_blocking(job, step)),
@@ -160,6 +163,7 @@ impl<'a> StateFacts<'a> {
             } else {
                 Vec::new()
             },
+            late_consumers: newcomers.iter().map(|consumer| consumer.name.to_string()).collect(),
         }
     }
 }
@@ -222,6 +226,10 @@ fn overlap_wait(code: WaitCode, text: &str, facts: &StateFacts<'_>) -> v1::Rotat
     let mut parts = vec![text.to_owned()];
     if !instances.is_empty() {
         parts.push(format!("(disconnected, and may still use the old login: {})", instances.join(", ")));
+    }
+    if !facts.late_consumers.is_empty() {
+        let consumers = facts.late_consumers.join(", ");
+        parts.push(format!("(joined during the overlap, and may still use the old login: {consumers})"));
     }
     if !names.is_empty() {
         let consumers = names.join(", ");
@@ -407,6 +415,16 @@ mod tests {
         let history = vec![v1::Passage { code: "EndingRepeated".into(), ..Default::default() }];
         let rotation = v1::Rotation { stage: "retire".into(), history, ..Default::default() };
         assert_eq!(texts(&rotation, &StateFacts::default()), ["the timeout of an earlier attempt"]);
+    }
+
+    #[test]
+    fn a_full_overlap_names_the_late_consumer_that_causes_it() {
+        let overlap = Some((WaitCode::FullOverlap, "the end of the overlap"));
+        let facts = StateFacts { overlap, late_consumers: vec!["reports".into()], ..Default::default() };
+        let rotation = v1::Rotation { stage: "drain".into(), ..Default::default() };
+        let expected =
+            "the end of the overlap (joined during the overlap, and may still use the old login: reports)";
+        assert_eq!(texts(&rotation, &facts), [expected]);
     }
 
     #[test]

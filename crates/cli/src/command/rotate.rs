@@ -321,8 +321,7 @@ async fn is_overlap_long(client: &Client, rotation: &v1::Rotation) -> Result<boo
         });
     Ok(!has_required_consumer
         || waits_for_store_readers(rotation)
-        || !lost_instances(rotation).is_empty()
-        || !consumers_with_unnamed_replicas(rotation).is_empty()
+        || rotation.waits.iter().any(|wait| wait.code == WaitCode::FullOverlap.as_str())
         || !rotation.used_by.is_empty()
         || overlap_min_ms.is_some_and(|min| min > WATCH_MS))
 }

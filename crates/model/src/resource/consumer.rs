@@ -135,6 +135,11 @@ impl Row for Consumer {
 }
 
 impl Consumer {
+    /// Whether it was declared, or has subscribed, only after a rotation's announcement.
+    pub(crate) fn came_after(&self, announcement: u64) -> bool {
+        announcement <= self.since || self.skipped_announcements.contains(&announcement)
+    }
+
     /// Whether this consumer must act on `event`.
     #[must_use]
     pub fn is_recipient_of(&self, event: &Event) -> bool {

@@ -2,7 +2,7 @@
 
 use super::{
     incident::report,
-    machine::{consumer, name},
+    machine::{Machine, consumer, name},
     overlap_watch::{acknowledge, idle, in_overlap_of, in_use, watch_for, with_store},
 };
 use crate::{
@@ -69,4 +69,27 @@ fn a_person_who_has_left_before_level_6_cannot_hold_up_a_running_rotation() {
     machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
     watch_for(&mut machine, id, Span::hours(10), &in_use());
     assert_eq!(machine.stage(id), RotationStage::Retire);
+}
+
+#[test]
+fn a_leaked_old_version_is_kept_for_a_late_consumer_until_its_deadline() {
+    for has_early_consumer in [false, true] {
+        let mut machine = Machine::alternating();
+        machine.ok(RaiseLevel { to: Level::NEWEST });
+        if has_early_consumer {
+            machine.ok(consumer("edge", true));
+        }
+        let id = machine.trigger();
+        machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
+        machine.ok(consumer("late", true));
+        if has_early_consumer {
+            acknowledge(&mut machine, id);
+        }
+        machine.ok(report(LeakSubject::Version(name("orders-db"), 1), Some(LeakAction::ReplaceFirst)));
+        machine.wait(Span::minutes(4));
+        assert!(machine.version_state(1).is_live(), "{has_early_consumer}");
+        machine.wait(Span::minutes(2));
+        assert!(!machine.version_state(1).is_live(), "{has_early_consumer}");
+        assert_eq!(machine.state.incidents().values().next().unwrap().switched_at, None);
+    }
 }

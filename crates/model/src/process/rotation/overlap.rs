@@ -104,17 +104,18 @@ impl State {
 
     /// Whether a replica may use the old version although no acknowledgement is missing.
     fn has_unknown_replicas(&self, rotation: &Rotation) -> bool {
-        !self.unknown_replica_notes(rotation).is_empty() || self.has_latecomer(rotation)
+        !self.unknown_replica_notes(rotation).is_empty() || !self.late_consumers_of(rotation).is_empty()
     }
 
-    /// Whether a consumer that would be awaited was declared, or has subscribed, after the announcement. It is never sent
-    /// that event, and its application may have been running with the old version all along.
-    fn has_latecomer(&self, rotation: &Rotation) -> bool {
+    /// The consumers that would be awaited, but were declared or have subscribed after the announcement. They are never sent
+    /// that event, and their applications may have been running with the old version all along.
+    #[must_use]
+    pub fn late_consumers_of(&self, rotation: &Rotation) -> Vec<&Consumer> {
         if self.level() < Level::SIXTH {
-            return false;
+            return Vec::new();
         }
-        let Some(credential) = self.credentials().get(&rotation.credential) else { return false };
-        self.consumers().values().any(|consumer| {
+        let Some(credential) = self.credentials().get(&rotation.credential) else { return Vec::new() };
+        let is_late = |consumer: &&Consumer| {
             let is_subscribed = if rotation.ring.is_some() {
                 consumer.holds_key_ring(credential)
             } else {
@@ -123,10 +124,11 @@ impl State {
             let must_switch_back = rotation.reverting.as_ref().is_some_and(|it| it.contains(&consumer.name));
             is_subscribed
                 && (consumer.required || must_switch_back)
-                && self.awaited_revision(rotation, consumer).is_some_and(|revision| {
-                    revision <= consumer.since || consumer.skipped_announcements.contains(&revision)
-                })
-        })
+                && self
+                    .awaited_revision(rotation, consumer)
+                    .is_some_and(|revision| consumer.came_after(revision))
+        };
+        self.consumers().values().filter(is_late).collect()
     }
 
     /// Until when a rotation without a deadline waits for lost instances and unnamed replicas. `None` if it does not, or

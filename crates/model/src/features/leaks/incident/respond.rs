@@ -200,9 +200,26 @@ impl State {
             && self.consumers_awaited_by(leak).next().is_none()
             && self.consumers_of_replacement(leak).next().is_some()
             && !self.is_switch_delayed_by_hold(leak)
+            && !self.has_late_consumer(leak)
         {
             self.update_leak(id, |leak| leak.switched_at = Some(now));
         }
+    }
+
+    /// Whether a required consumer was never sent the replacement, and so cannot report its switch.
+    fn has_late_consumer(&self, leak: &Leak) -> bool {
+        if self.level() < Level::SIXTH {
+            return false;
+        }
+        leak.replacement_revision.zip(self.leaked_credential(&leak.found)).is_some_and(
+            |(revision, credential)| {
+                self.consumers().values().any(|consumer| {
+                    consumer.required
+                        && consumer.came_after(revision)
+                        && consumer.subscription.covers_credential(&credential.name, &credential.target)
+                })
+            },
+        )
     }
 
     /// Whether the replacement is on hold, or was announced again after a hold and is still awaited.
