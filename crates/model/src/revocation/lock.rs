@@ -134,8 +134,8 @@ impl State {
         (!has_live_version && self.is_locked(identity)).then_some(identity)
     }
 
-    /// Replaces what a lock has withdrawn, if `id` was its hold. Both have the same time and subject, which tells a lock
-    /// from a plain hold during which someone has withdrawn a credential.
+    /// Replaces what a lock has withdrawn, if `id` was its hold. Both have the same time and subject, which distinguishes
+    /// a lock from a plain hold during which someone has withdrawn a credential.
     pub(super) fn rotate_if_lock_lifted(&mut self, id: RevocationId) {
         let Some(hold) = self.revocations().get(&id).cloned() else { return };
         let RevocationSubject::Identity(identity) = &hold.subject else { return };
