@@ -35,6 +35,7 @@ mod servers;
 mod session;
 mod session_cache;
 mod settings;
+mod standbys;
 pub(crate) mod statement;
 mod temporary;
 mod tokens;

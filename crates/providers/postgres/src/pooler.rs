@@ -12,8 +12,8 @@ use tokio::time::timeout;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
 use crate::{
-    PostgresProvider, errors, servers::resolve_addresses, session::PostgresConnector,
-    settings::PostgresSettings, temporary::summarize_list,
+    PostgresProvider, errors, session::PostgresConnector, settings::PostgresSettings,
+    standbys::resolve_addresses, temporary::summarize_list,
 };
 
 const CONSOLE_DATABASE: &str = "pgbouncer";

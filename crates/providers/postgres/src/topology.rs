@@ -12,9 +12,9 @@ use crate::PostgresProvider;
 use crate::admin_session::AdminSession;
 use crate::errors;
 use crate::rds;
-use crate::servers::{parse_addresses, standby_addresses};
 use crate::session::PostgresConnector;
 use crate::session_cache;
+use crate::standbys::{parse_addresses, standby_addresses};
 
 /// How long to wait for the other servers once a primary has responded. One of them may claim to be primary too.
 const WAIT_FOR_OTHERS: Duration = Duration::from_secs(1);
