@@ -185,7 +185,6 @@ impl PostgresProvider {
         };
         let discovered = self.discover_standbys().await?;
         let (disconnected, unlisted) = (discovered.describe_disconnected(), &discovered.unlisted);
-        // An undeclared standby that cannot be reached counts as untestable, so that retirement does not wait for it.
         let trusted_probes = discovered.trusted.iter().map(|server| async move {
             let started = Instant::now();
             let mut probe = server.probe(login).await;
@@ -193,12 +192,7 @@ impl PostgresProvider {
             if matches!(probe, Probe::Unknown(_)) && started.elapsed() < server.settings().connect_timeout {
                 probe = server.probe(login).await;
             }
-            if let (Probe::Unknown(fault), _) | (Probe::Refused(_), Some(fault)) =
-                (&probe, unlisted.get(&server.place_name()))
-            {
-                probe = Probe::Untestable(format!("{UNDECLARED_STANDBY}: {fault}"));
-            }
-            (server.place_name(), probe)
+            (server.place_name(), judge_undeclared(probe, unlisted.get(&server.place_name())))
         });
         probes.extend(join_all(trusted_probes).await);
         probes.extend(
@@ -279,5 +273,34 @@ impl PostgresProvider {
             places.push(TargetPlace { name, kind: PlaceKind::ForConsumers, unavailable_reason: reason });
         }
         Ok(if places.len() > 1 { places } else { Vec::new() })
+    }
+}
+
+/// Judges a login at an undeclared standby. `listing_fault` says why that standby has not listed its own standbys.
+fn judge_undeclared(probe: Probe, listing_fault: Option<&Fault>) -> Probe {
+    match (&probe, listing_fault) {
+        // The standby has responded, so the place stays pending, and the next attempt can list them.
+        (Probe::Refused(_), Some(fault)) if fault.class.is_transient() => Probe::Unknown(fault.clone()),
+        // Revolve may never get access to an undeclared standby, so the retirement does not wait for that.
+        (Probe::Unknown(fault), _) | (Probe::Refused(_), Some(fault)) => {
+            Probe::Untestable(format!("{UNDECLARED_STANDBY}: {fault}"))
+        }
+        (Probe::Refused(_), None) | (Probe::Live | Probe::Admitted(_) | Probe::Untestable(_), _) => probe,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_transient_failure_to_list_further_standbys_is_retried() {
+        let refused = || Probe::Refused("wrong password".into());
+        let (lost, denied) = (Fault::unreachable("lost"), Fault::wrong_credential("denied"));
+        assert_eq!(judge_undeclared(refused(), None), refused());
+        assert_eq!(judge_undeclared(refused(), Some(&lost)), Probe::Unknown(lost.clone()));
+        assert_eq!(judge_undeclared(Probe::Live, Some(&lost)), Probe::Live);
+        assert!(matches!(judge_undeclared(refused(), Some(&denied)), Probe::Untestable(_)));
+        assert!(matches!(judge_undeclared(Probe::Unknown(lost.clone()), Some(&lost)), Probe::Untestable(_)));
     }
 }
