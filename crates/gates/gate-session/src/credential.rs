@@ -343,7 +343,7 @@ impl TrackedCredential {
         }
     }
 
-    /// Records that the fetch in `generation` failed. `is_final` means that the cluster has no valid version.
+    /// Records that the fetch in `generation` failed. `is_final` means that the cluster has no version for this gate.
     pub fn record_fetch_failure(&self, generation: u64, reason: &str, is_final: bool) {
         let name = &self.name;
         let message = format!("the gate has no login of `{name}`: {reason}");

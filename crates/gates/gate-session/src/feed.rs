@@ -59,6 +59,20 @@ pub async fn follow_feed(gate: Arc<GateContext>, verify: VerifyLogin) -> Infalli
     never
 }
 
+/// Whether a read that was refused with `code` leaves the gate no version to wait for. A snapshot is acknowledged for all
+/// credentials at once, so waiting for this one would block the rotations and revocations of the others.
+pub(super) fn is_final_refusal(gate: &GateContext, credential: &str, code: &str) -> bool {
+    match code {
+        // A suspension withholds only credentials without an outstanding event, and ends only with an acknowledgement.
+        "no_secret" | "consumer_suspended" => true,
+        "permission_denied" => {
+            let last_review = gate.last_review.borrow();
+            last_review.as_ref().is_some_and(|last| last.credentials.iter().all(|it| it.name != credential))
+        }
+        _ => false,
+    }
+}
+
 struct GateFeedFollower<'a> {
     gate: &'a GateContext,
     /// None for a gate that acknowledges nothing.
@@ -169,8 +183,8 @@ impl GateFeedFollower<'_> {
             // `key_unavailable` is worth showing even though it is transient, because the cluster did respond.
             let refused = error.refused().filter(|it| !error.is_transient() || it.code == "key_unavailable");
             let reason = refused.map_or("the cluster is unreachable", |refused| &refused.message);
-            let has_no_valid_version = refused.is_some_and(|refused| refused.code == "no_secret");
-            credential.record_fetch_failure(generation, reason, has_no_valid_version);
+            let is_final = refused.is_some_and(|it| is_final_refusal(self.gate, &credential.name, &it.code));
+            credential.record_fetch_failure(generation, reason, is_final);
             if last_logged != reason {
                 tracing::warn!(credential = credential.name, %error, "failed to read the newest version");
                 last_logged = reason.to_owned();

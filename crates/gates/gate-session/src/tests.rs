@@ -11,7 +11,7 @@ use secrecy::ExposeSecret as _;
 use crate::{
     CallerProof, CallerSession, TaskLimits, UpstreamLogin,
     config::ListenerConfig,
-    feed::PendingAcks,
+    feed::{PendingAcks, is_final_refusal},
     review::ReviewLoop,
     testing::{CREDENTIAL, IDENTITY, TestGate, event, listener, review, secret},
 };
@@ -150,6 +150,26 @@ async fn a_version_newer_than_a_snapshot_ends_only_with_the_result_of_a_later_fe
     assert_eq!(acknowledge_all(&mut pending, &fixture), []);
     credential.end_unlisted_version(generation);
     assert!(!credential.has_login() && held.ended().now_or_never().is_some());
+}
+
+#[tokio::test]
+async fn a_credential_that_the_gate_is_not_meant_to_read_does_not_block_a_snapshot() {
+    for (code, is_subscribed, expected) in [
+        ("no_secret", true, vec![(1, 9)]),
+        ("consumer_suspended", true, vec![(1, 9)]),
+        ("permission_denied", false, vec![(1, 9)]),
+        ("permission_denied", true, vec![]),
+        ("key_unavailable", true, vec![]),
+    ] {
+        let (fixture, mut pending) = (TestGate::new(listener()), PendingAcks::default());
+        let (gate, credential) = (&fixture.gate, fixture.gate.credential(CREDENTIAL));
+        let credentials = if is_subscribed { review().credentials } else { Vec::new() };
+        fixture.apply_review(v1::ReviewResponse { credentials, ..review() }).await;
+        pending.apply_snapshot(gate, &v1::Snapshot { revision: 9, versions: Vec::new() });
+        let generation = credential.wait_until_stale().await;
+        credential.record_fetch_failure(generation, code, is_final_refusal(gate, CREDENTIAL, code));
+        assert_eq!(acknowledge_all(&mut pending, &fixture), expected, "{code}, subscribed: {is_subscribed}");
+    }
 }
 
 #[tokio::test]
