@@ -247,6 +247,13 @@ pub(super) async fn liveness_at_reachable_places(login: &Login, provider: &dyn P
     verdict.unwrap_or(Liveness::Unknown)
 }
 
+/// Leaves out the gaps in the results of `probe_everywhere`, which limit a proof but say nothing about the login. The first
+/// result is never left out, because the other places cannot stand in for the target's own server.
+pub(super) fn without_gaps(probes: &[(String, Probe)]) -> impl Iterator<Item = &Probe> {
+    let others = probes.iter().skip(1).filter(|(_, probe)| !matches!(probe, Probe::Untestable(_)));
+    probes.first().into_iter().chain(others).map(|(_, probe)| probe)
+}
+
 /// Reports closed sessions. Each version stays pending wherever none could be closed.
 pub(super) fn sever_outcome(
     task: &StepTask,

@@ -12,9 +12,7 @@ use std::{collections::BTreeMap, time::Duration};
 use futures::future::{OptionFuture, join};
 use model::{
     evidence::{PlaceTest, RefusalControl, RefusalExceptions},
-    process::attempt::{
-        FailureClass, OTHER_SERVERS_PLACE, PlaceObservation, PlaceStatus, StepOutcome, VersionObservation,
-    },
+    process::attempt::{FailureClass, PlaceObservation, PlaceStatus, StepOutcome, VersionObservation},
     time::{Span, Time},
 };
 use provider_sdk::{
@@ -22,8 +20,11 @@ use provider_sdk::{
 };
 
 use super::{
-    StepTools, done, join_notes, open_sessions, own_keys, places::to_observation, proxy,
-    publish::is_replacement, retry_delay, revived, steady,
+    StepTools, done, join_notes, open_sessions, own_keys,
+    places::{to_observation, without_gaps},
+    proxy,
+    publish::is_replacement,
+    retry_delay, revived, steady,
 };
 use crate::deadline;
 use crate::task::{OpenedVersion, RotationContext, StepTask};
@@ -315,7 +316,7 @@ impl<'a> RefusalJudge<'a> {
 
     /// Turns the responses to one version into its status at each place.
     pub(super) fn judge(&self, version: u32, principal: &str, probes: PlaceProbes) -> Vec<PlaceObservation> {
-        let is_only_place = probes.iter().filter(|(place, _)| place != OTHER_SERVERS_PLACE).count() == 1;
+        let is_only_place = without_gaps(&probes).count() == 1;
         let delay = refusal_delay(self.rotation, version, self.rules);
         let judge_place = |(place, probe)| {
             let observation = to_observation(version, place, probe).observation;

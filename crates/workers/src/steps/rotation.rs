@@ -1,9 +1,7 @@
 //! The steps of a rotation.
 
 use model::{
-    process::attempt::{
-        FailureClass, Liveness, OTHER_SERVERS_PLACE, ProbeResult, Step, StepOutcome, UnfinishedStep,
-    },
+    process::attempt::{FailureClass, Liveness, ProbeResult, Step, StepOutcome, UnfinishedStep},
     resource::credential::Strategy,
     sealed::associated,
     time::Span,
@@ -235,11 +233,8 @@ async fn is_foreign_user(rotation: &RotationContext, login: &Login, provider: &d
     let user = &login.principal;
     rotation.proof.unclaimed_user.as_ref() == Some(user)
         && provider.inspector().list_logins().await.is_ok_and(|users| users.contains(user))
-        && provider
-            .probe_everywhere(login)
-            .await
-            .iter()
-            .all(|(place, probe)| matches!(probe, Probe::Refused(_)) || place == OTHER_SERVERS_PLACE)
+        && places::without_gaps(&provider.probe_everywhere(login).await)
+            .all(|probe| matches!(probe, Probe::Refused(_)))
 }
 
 /// Says why a rotation does not take over a second user that has appeared since the adoption.

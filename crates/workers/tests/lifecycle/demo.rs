@@ -1,5 +1,6 @@
 //! Runs a credential's whole lifecycle against the demo service, task by task, over real TCP.
 
+mod gaps;
 mod messages;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};

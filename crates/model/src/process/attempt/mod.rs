@@ -26,7 +26,7 @@ pub use measurement::UsageMeasurement;
 pub(crate) use measurement::record_coded_gap;
 pub use place::{PlaceObservation, PlaceStatus, VersionObservation};
 pub use prepared::RecordPrepared;
-pub use types::observation::{FailureClass, Liveness, OTHER_NAMES_PLACE, OTHER_SERVERS_PLACE};
+pub use types::observation::{FailureClass, Liveness, OTHER_NAMES_PLACE};
 pub use unfinished::{PlaceholderKey, UnfinishedStep};
 
 /// One action that a worker performs at a target or store.

@@ -10,7 +10,7 @@ use provider_sdk::{
     TemporaryUser, TemporaryUsers, Topology, network::Endpoint,
 };
 use types::{
-    observation::OTHER_NAMES_PLACE,
+    observation::{OTHER_NAMES_PLACE, OTHER_SERVERS_PLACE},
     strategy::Strategy,
     time::{Span, Time},
 };
@@ -76,7 +76,7 @@ impl Topology for LdapProvider {
             && servers.blocking_fault().is_none()
         {
             let reason = format!("they could not be listed: {fault}");
-            probes.push(("other servers".to_owned(), Probe::Untestable(reason)));
+            probes.push((OTHER_SERVERS_PLACE.to_owned(), Probe::Untestable(reason)));
         }
         probes
     }

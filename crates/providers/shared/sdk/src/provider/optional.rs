@@ -230,6 +230,8 @@ pub trait Topology: Provider {
     async fn places(&self) -> Result<Vec<TargetPlace>, Fault>;
 
     /// Attempts a login at each place, and returns the results by place. They may differ for a while after a change.
+    /// The target's own server comes first. Each gap, such as servers that cannot be listed, follows as a
+    /// [`Probe::Untestable`], whose place name is only for display.
     async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)>;
 
     /// Attempts a login at the address that consumers use. Returns `None` if [`Provider::probe`] uses the same address.
