@@ -99,6 +99,8 @@ async fn a_refusal_names_a_replica_whose_address_is_unknown() {
     let application = App(&primary);
     let mut subject = test_target(&primary, overlapping(), &application);
     let (provider, leaked) = (connect(&subject), login("app", "leaked"));
+    let unseen = provider.inspector().logins_since(&login("app_b", "unused"), Time(0)).await.unwrap_err();
+    assert_eq!(unseen.cause, Some(FaultCause::HiddenClients), "{unseen}");
     provider.verify(&leaked).await.unwrap();
     assert!(matches!(provider.probe_everywhere(&leaked).await[..], [(_, Probe::Live)]));
 

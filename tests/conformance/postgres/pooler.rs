@@ -1,7 +1,8 @@
 //! A retired login's idle connections at PgBouncer are closed, or reported as open.
 
 use harness::{PgBouncer, Postgres, port, postgres::connect};
-use provider_sdk::{ClosedSessions, Login, Material, NodeSettings, Provider, RetireRequest};
+use model::time::Time;
+use provider_sdk::{ClosedSessions, FaultCause, Login, Material, NodeSettings, Provider, RetireRequest};
 use secrecy::SecretString;
 
 use super::{App, SETUP, test_target};
@@ -35,6 +36,9 @@ async fn connections_that_cannot_be_closed_are_reported() {
     let provider = provider_behind(&server, pooler.port(), Some("pgbouncer"));
     let hidden = provider.inspector().hidden_sessions().await.unwrap().unwrap();
     assert!(hidden.contains("admin_users"), "{hidden}");
+    let unseen = provider.inspector().logins_since(&login, Time::MAX).await.unwrap_err();
+    assert_eq!(unseen.cause, Some(FaultCause::HiddenClients), "{unseen}");
+    assert!(unseen.message.contains("admin_users"), "{unseen}");
     assert_eq!(provider.sever(&request).await.unwrap().missed.len(), 1);
     for kind in [None, Some("none")] {
         let provider = provider_behind(&server, pooler.port(), kind);
@@ -59,7 +63,6 @@ async fn a_silent_console_is_awaited_only_once() {
 
 mod suite_topologies {
     use harness::{Proxy, proxy::Reply};
-    use model::time::Time;
     use provider_sdk::LoginActivity;
 
     use super::*;

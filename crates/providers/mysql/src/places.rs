@@ -30,6 +30,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub const REACHABILITY_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often a login is repeated after a refusal that may have happened by chance.
 const MAX_REPEATED_LOGINS: usize = 3;
+const UNLOCATED_SERVER: &str =
+    "a replica or cluster member has no known or trusted address: list it in `endpoints`";
 
 #[async_trait]
 impl Topology for MySqlProvider {
@@ -41,9 +43,7 @@ impl Topology for MySqlProvider {
         let (mut probes, discovery) = self.probe_each_place(login).await;
         let has_unlocated = discovery.as_ref().is_ok_and(|members| members.unlocated_count > 0);
         if has_unlocated && probes.iter().any(|(_, probe)| matches!(probe, Probe::Refused(_))) {
-            let reason =
-                "a replica or cluster member has no known or trusted address: list it in `endpoints`";
-            probes.push((OTHER_SERVERS_PLACE.to_owned(), Probe::Untestable(reason.into())));
+            probes.push((OTHER_SERVERS_PLACE.to_owned(), Probe::Untestable(UNLOCATED_SERVER.into())));
         }
         // If the discovery failed, a refusal proves nothing: the login may work at places that were not found.
         if let Err(fault) = discovery
@@ -523,7 +523,12 @@ impl MySqlProvider {
                 .await;
         let activities = servers.into_iter().zip(results).map(|(server, result)| to_activity(server, result));
         let unchecked = members.as_ref().err().map(|fault| at_server(self.primary(), fault.clone()));
-        LoginActivity::merge(activities.chain(unchecked.map(Err)))
+        let activity = LoginActivity::merge(activities.chain(unchecked.map(Err)));
+        // Such a server holds up nothing, because it may be a tool that reads the binary log and cannot be listed.
+        if members.as_ref().is_ok_and(|members| members.unlocated_count > 0) {
+            return LoginActivity::with_hidden_clients(activity, UNLOCATED_SERVER);
+        }
+        activity
     }
 }
 

@@ -494,10 +494,9 @@ impl Inspector for PostgresProvider {
         }
         let activity = match self.find_pooled_clients(&login.principal).await {
             Ok(Some(clients)) => return Ok(LoginActivity::Active(clients)),
-            Err(fault) if fault.class.is_transient() => {
-                activity.and(Err(fault.with_cause(provider_sdk::FaultCause::PartlyObserved)))
-            }
-            Ok(None) | Err(_) => activity,
+            Ok(None) => activity,
+            Err(fault) if fault.is_partial() => activity.and(Err(fault)),
+            Err(hidden) => LoginActivity::with_hidden_clients(activity, &hidden.message),
         };
         self.require_visible_standbys().await?;
         activity

@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 
 use provider_sdk::{
-    Fault, RetireRequest, TEMPORARY_PREFIX, certificate::ClientCertificate, network::is_loopback,
+    Fault, FaultCause, RetireRequest, TEMPORARY_PREFIX, certificate::ClientCertificate, network::is_loopback,
 };
 use tokio::time::timeout;
 use tokio_postgres::{Client, SimpleQueryMessage};
@@ -17,6 +17,7 @@ use crate::{
 };
 
 const CONSOLE_DATABASE: &str = "pgbouncer";
+const LOCAL_POOLER: &str = "the address is local to each consumer's host";
 /// The first version with `KILL_CLIENT`. The older `KILL` closes the connections of every user.
 const KILL_CLIENT_SINCE: (u32, u32) = (1, 24);
 /// This is short, because the replacement of a revoked login waits for the console. Version 1.18 never responds to a
@@ -60,20 +61,33 @@ impl PostgresProvider {
     }
 
     /// Describes the login's clients at a declared PgBouncer. An idle one may have no session at the server.
+    ///
+    /// The console is optional, so a failure that may be permanent has the cause [`FaultCause::HiddenClients`].
     pub async fn find_pooled_clients(&self, name: &str) -> Result<Option<String>, Fault> {
+        let settings = self.connector.settings();
+        if !settings.has_pgbouncer {
+            return Ok(None);
+        }
+        let pooler = settings.consumer_endpoint().to_string();
+        let hidden = |reason: &str| {
+            Fault::unreachable(format!("idle clients of the pooler {pooler} are not seen ({reason})"))
+                .with_cause(FaultCause::HiddenClients)
+        };
         let mut opened = self.open_console().await;
         // One lost connection does not show that the console cannot be used.
         if opened.as_ref().is_err_and(|fault| fault.class.is_transient()) {
             opened = self.open_console().await;
         }
-        // The console is optional. `hidden_sessions` reports that it cannot be used, with the cause.
-        let Ok(Some(console)) = opened else { return Ok(None) };
-        let settings = self.connector.settings();
-        let pooler = settings.consumer_endpoint().to_string();
-        let clients = console
-            .find_clients(name, "addr", settings)
-            .await
-            .map_err(|fault| fault.with_context(&pooler))?;
+        let console = opened
+            .map_err(|fault| hidden(fault.message_without_place(&pooler)))?
+            .ok_or_else(|| hidden(LOCAL_POOLER))?;
+        let clients = console.find_clients(name, "addr", settings).await.map_err(|fault| {
+            if fault.class.is_transient() {
+                fault.with_context(&pooler).with_cause(FaultCause::PartlyObserved)
+            } else {
+                hidden(&fault.message)
+            }
+        })?;
         let listed = summarize_list(Vec::from_iter(BTreeSet::from_iter(clients.own)));
         Ok((!listed.is_empty()).then(|| format!("clients of the pooler {pooler} from {listed}")))
     }
@@ -81,7 +95,7 @@ impl PostgresProvider {
     /// Returns why the console does not reach every client.
     async fn find_console_limitation(&self) -> Result<Option<&'static str>, Fault> {
         let Some(console) = self.open_console().await? else {
-            return Ok(Some("the address is local to each consumer's host"));
+            return Ok(Some(LOCAL_POOLER));
         };
         if !console.can_close_clients().await? {
             return Ok(Some("closing them needs PgBouncer 1.24 or later"));

@@ -12,8 +12,8 @@ use model::{
     time::{Span, Time},
 };
 use provider_sdk::{
-    Fault, InstallRequest, Login, LoginActivity, Material, NodeSettings, Probe, Provider, TargetAddress,
-    secret::PASSWORD, target,
+    Fault, FaultCause, InstallRequest, Login, LoginActivity, Material, NodeSettings, Probe, Provider,
+    TargetAddress, secret::PASSWORD, target,
 };
 use secrecy::{ExposeSecret as _, SecretString};
 
@@ -194,8 +194,10 @@ async fn find_evidence(
         return Ok(Some(format!("the sealed password of `{name}` was changed or removed")));
     }
     let activity = match provider.inspector().logins_since(login, since).await {
-        // The password has been tested above, and the check of the target names such servers.
-        Err(fault) if fault.cause == Some(provider_sdk::FaultCause::UndeclaredServer) => return Ok(None),
+        // The password has been tested above, and the check of the target names such places.
+        Err(Fault { cause: Some(FaultCause::UndeclaredServer | FaultCause::HiddenClients), .. }) => {
+            return Ok(None);
+        }
         activity => activity?,
     };
     Ok(match activity {

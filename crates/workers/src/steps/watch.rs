@@ -91,7 +91,7 @@ async fn find_new_use(
         Some(Ok(activity)) => activity,
         // A worker of release 0.4 does not know `find_first_use`. Any other fault recurs in this call, and is handled here.
         Some(Err(_)) | None => match inspector.logins_since(&new.login, since).await {
-            Err(fault) if is_partial_outage(&fault) => {
+            Err(fault) if has_hidden_clients(&fault) || is_partial_outage(&fault) => {
                 unread = fault.message;
                 LoginActivity::Idle
             }
@@ -135,7 +135,10 @@ pub(super) async fn find_old_use(
             result = provider.inspector().logins_since(&version.login, since).await;
         }
         let mut activity = match result {
-            Err(fault) if is_partial_outage(&fault) && !needs_every_server(rotation) => {
+            Err(fault)
+                if has_hidden_clients(&fault)
+                    || (is_partial_outage(&fault) && !needs_every_server(rotation)) =>
+            {
                 outage = Some(fault);
                 continue;
             }
@@ -172,6 +175,10 @@ pub(super) async fn find_old_use(
         ),
         (true, false, None) => done("the target does not report who uses the old version"),
     })
+}
+
+fn has_hidden_clients(fault: &Fault) -> bool {
+    fault.cause == Some(FaultCause::HiddenClients)
 }
 
 fn is_partial_outage(fault: &Fault) -> bool {

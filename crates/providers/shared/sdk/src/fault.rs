@@ -39,6 +39,9 @@ pub enum FaultCause {
     UndeclaredServer,
     /// A store may be left with the user name of one login and the password of another.
     PartialLogin,
+    /// The servers show no use of a login, but Revolve may never see the clients of a further place. This is reported, and
+    /// holds up nothing.
+    HiddenClients,
     /// A cause that a later release has added.
     #[serde(other)]
     Other,

@@ -215,6 +215,15 @@ impl LoginActivity {
             None => Ok(Self::Idle),
         }
     }
+
+    /// Adds `gap`, which describes a place whose clients Revolve may never see, to the result at the other places.
+    pub fn with_hidden_clients(result: Result<Self, Fault>, gap: &str) -> Result<Self, Fault> {
+        match result {
+            Ok(Self::Idle) => Err(Fault::unreachable(gap).with_cause(crate::FaultCause::HiddenClients)),
+            Ok(activity @ (Self::Active(_) | Self::Unsupported)) => Ok(activity),
+            Err(fault) => Err(fault.with_advice(gap)),
+        }
+    }
 }
 
 /// The privileges of users and roles, by name. Each string is one privilege, and never contains a password hash.

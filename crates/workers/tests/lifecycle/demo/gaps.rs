@@ -9,7 +9,7 @@ use model::{
     time::Time,
 };
 use provider_sdk::{
-    Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, Login, Material, Password,
+    Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, Login, LoginActivity, Material, Password,
     PreflightIssue, Probe, Provider, Requirements, RetireRequest, TargetPlace, Topology, store::Store,
 };
 use secrecy::SecretString;
@@ -51,6 +51,14 @@ async fn a_gap_does_not_take_away_the_control_of_the_only_server() {
         let StepOutcome::Observed { places, .. } = &outcome else { panic!("{outcome:?}") };
         assert_eq!(Vec::from_iter(places.iter().map(|it| it.observation.found)), expected, "{outcome}");
     }
+}
+
+#[tokio::test]
+async fn hidden_clients_are_named_and_do_not_keep_the_old_login() {
+    let mut context = RotationContext { last_used: Some(Time(1)), ..retirement() };
+    context.proof.counts_idle_sessions = true;
+    let outcome = perform(Step::Watch, context, TwoPlaces([Probe::Live, Probe::Live])).await;
+    assert!(expect_done(&outcome).contains("not checked: the pooler"), "{outcome}");
 }
 
 fn refused() -> Probe {
@@ -122,6 +130,10 @@ impl Topology for TwoPlaces {
 impl Inspector for TwoPlaces {
     async fn list_logins(&self) -> Result<Vec<String>, Fault> {
         Ok(vec!["app".to_owned()])
+    }
+
+    async fn logins_since(&self, _: &Login, _: Time) -> Result<LoginActivity, Fault> {
+        LoginActivity::with_hidden_clients(Ok(LoginActivity::Idle), "the pooler")
     }
 }
 
