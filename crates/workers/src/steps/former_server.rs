@@ -110,6 +110,7 @@ async fn retire_at_places(
     let probes = provider.probe_everywhere(login).await;
     let refusing = probes.iter().filter(|(_, probe)| is_independent && matches!(probe, Probe::Refused(_)));
     let refusing = Vec::from_iter(refusing.map(|(place, _)| place.clone()));
+    let unlisted = if former.can_administer { Vec::new() } else { describe_unlisted(&probes) };
     let initial_refusal = find_refusal(probes)?;
     let uncontrolled = find_uncontrolled(former, provider, refusing).await;
     let was_live = initial_refusal.is_none();
@@ -125,7 +126,7 @@ async fn retire_at_places(
     if let Some(reason) = initial_refusal
         && ((survivor.is_some() && !may_list_key) || !former.can_administer)
     {
-        return Ok(FormerRefusal { uncontrolled, ..FormerRefusal::new(reason, control) });
+        return Ok(FormerRefusal { untested: unlisted, uncontrolled, ..FormerRefusal::new(reason, control) });
     }
     if !former.can_administer {
         return Err(Fault::rejected(format!(
@@ -152,6 +153,18 @@ async fn retire_at_places(
     let request = RetireRequest { login, survivor: working_survivor };
     let refusal = retire_and_test(former, provider, &request, was_live).await?;
     Ok(FormerRefusal { control, uncontrolled, ..refusal })
+}
+
+/// Names the places that were not tested for lack of the administrative secret. The provider's reason is left out, because
+/// it describes the refusal of a placeholder.
+fn describe_unlisted(probes: &[(String, Probe)]) -> Vec<String> {
+    probes
+        .iter()
+        .filter(|(_, probe)| matches!(probe, Probe::Untestable(_)))
+        .map(|(place, _)| {
+            format!("{place}: not tested, because the target's new administrative secret is not sent there")
+        })
+        .collect()
 }
 
 /// Returns those of `refusing`, the independent places that refused the login before its removal, that have no control.

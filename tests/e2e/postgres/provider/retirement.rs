@@ -49,16 +49,20 @@ async fn former_server_that_rejects_the_change_is_not_taken_for_a_replica() {
         admin.query_opt(streaming, &[]).await.unwrap().is_some()
     })
     .await;
-    for (port, untested_places) in [(stage.postgres.port(), 1), (standby.port(), 0)] {
+    // Without the administrative secret, the standbys of a former server cannot even be listed.
+    for (port, can_administer, untested_places) in
+        [(stage.postgres.port(), true, 1), (standby.port(), true, 0), (stage.postgres.port(), false, 1)]
+    {
+        let access = if can_administer { ADMIN_PASSWORD } else { "withheld" };
         let mut target = stage.target.clone();
         target.params.insert("port".to_owned(), port.to_string());
         let former = FormerLogin {
             probe_request: LoginProbeRequest {
                 target,
-                access: Some(SecretString::from(ADMIN_PASSWORD).into()),
+                access: Some(SecretString::from(access).into()),
                 login: Login::new("app", SecretString::from("an earlier password")),
             },
-            can_administer: true,
+            can_administer,
             survivors: Vec::new(),
             temporary_role: None,
             was_accepted: true,
