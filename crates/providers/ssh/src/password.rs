@@ -20,8 +20,8 @@ use crate::{
     connection::{HostError, SshConnection},
     key::split_key_name,
     provider::{
-        HostResults, SshProvider, enabled_or_unknown, missed_hosts, summarize, summarize_install, to_probes,
-        with_failed_hosts, worst_probe,
+        HostResults, SshProvider, enabled_or_unknown, missed_hosts, require_read_unless_down, summarize,
+        summarize_install, to_probes, with_failed_hosts, worst_probe,
     },
     settings::{OTHER_SECRET, SshHost},
 };
@@ -144,11 +144,10 @@ impl Inspector for PasswordProvider {
             self.manage_everywhere(AccountAction::Describe(new)),
         )
         .await;
-        summarize(&had, true)?;
-        summarize(&has, true)?;
+        require_read_unless_down(&had)?;
+        require_read_unless_down(&has)?;
         let mut lost = Vec::new();
         for ((host, had), (_, has)) in had.iter().zip(&has) {
-            // One broken host does not hold up the others.
             let (Ok(had), Ok(has)) = (had, has) else { continue };
             let differences = if had.has("unreadable") || has.has("unreadable") {
                 vec!["the rights cannot be read".to_owned()]

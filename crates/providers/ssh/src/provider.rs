@@ -132,7 +132,7 @@ impl Inspector for SshProvider {
     async fn find_lost_rights(&self, _: &Strategy, old: &Login, new: &Login) -> Result<Vec<String>, Fault> {
         let (old_key, new_key) = (SshKey::of_login(old)?, SshKey::of_login(new)?);
         let files = self.on_each_host(|host| KeyFile::open(self, host, &new.principal)).await;
-        summarize(&files, true)?;
+        require_read_unless_down(&files)?;
         let mut lost = Vec::new();
         for (host, file) in &files {
             let Ok(file) = file else { continue };
@@ -328,6 +328,12 @@ pub(crate) fn summarize<T>(results: &HostResults<T>, may_skip_hosts: bool) -> Re
     Err(if is_retried { Fault::unreachable(message) } else { Fault { message, ..fault } })
 }
 
+/// Fails unless every host that is up was read. A host that is down does not hold up the others.
+pub(crate) fn require_read_unless_down<T>(results: &HostResults<T>) -> Result<(), Fault> {
+    let mut errors = results.iter().filter_map(|(_, result)| result.as_ref().err());
+    summarize(results, errors.all(HostError::is_unreachable)).map(drop)
+}
+
 /// Returns the logins that are enabled on any host, so that they can be disabled there. An empty set proves nothing
 /// unless every host was read, so it is replaced by the fault in `unread`.
 pub(crate) fn enabled_or_unknown(
@@ -389,4 +395,21 @@ pub(crate) fn to_probes(results: HostResults<Probe>) -> Vec<(String, Probe)> {
 
 pub(crate) fn options_as_rights(options: &str) -> KeyRights {
     describe([("key_options", options.into())])
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn only_a_host_that_is_down_may_be_left_out_of_a_comparison() {
+        let beside_a_healthy_host = |error: HostError| {
+            require_read_unless_down(&vec![("web-1".to_owned(), Ok(())), ("web-2".to_owned(), Err(error))])
+        };
+        assert_eq!(beside_a_healthy_host(HostError::Timeout(Duration::ZERO)), Ok(()));
+        let fault = beside_a_healthy_host(HostError::Rejected("permission denied".into())).unwrap_err();
+        assert_eq!(fault.message, "web-2: permission denied");
+    }
 }
