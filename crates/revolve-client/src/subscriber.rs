@@ -73,7 +73,7 @@ pub struct Subscriber {
     client: Client,
     /// Empty if the subscriber is not a named instance.
     instance: String,
-    /// The credentials that the instance follows, separated by commas; empty for all.
+    /// The credentials that the instance follows, separated by commas; empty or `*` for all.
     credentials: String,
     program: Option<NonZeroU32>,
     options: SubscribeOptions,
@@ -219,10 +219,10 @@ impl Subscriber {
     /// wait for it. It still receives their events. A list of more than 32 is treated as all credentials.
     #[must_use]
     pub fn with_credentials(mut self, credentials: &[String]) -> Self {
-        // A longer list could exceed the size limit of request metadata.
+        // A longer list could exceed the size limit of request metadata. Nodes treat an invalid one as all credentials.
         const MAX_CREDENTIALS: usize = 32;
         self.credentials =
-            if credentials.len() <= MAX_CREDENTIALS { credentials.join(",") } else { String::new() };
+            if credentials.len() <= MAX_CREDENTIALS { credentials.join(",") } else { "*".to_owned() };
         self
     }
 

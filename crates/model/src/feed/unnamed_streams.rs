@@ -19,6 +19,7 @@
 //!   stream, so it counts if it was seen at any time during the rotation.
 //! - That exception does not apply to a stream that lists the credential as one that it uses, as `revolve exec` does even
 //!   without `--consumer`. Such a reader is also awaited beside declared instances.
+//! - If all readers have such a list, rotations of the other credentials wait for none of them.
 
 use std::collections::BTreeMap;
 
@@ -57,11 +58,26 @@ pub struct UnnamedStreams {
     read_at: Option<Time>,
     /// Whether that stream has closed. Its program may still run, as after a restart of its node.
     is_closed: bool,
-    /// When an unnamed reader last appeared while there was none.
+    /// When an unnamed reader that lists no credentials last appeared while there was none.
     reading_since: Option<Time>,
     /// When an unnamed stream that uses each credential was last reported.
     #[serde(default)]
     used_at: BTreeMap<CredentialName, Time>,
+    /// When a reader of each kind was last reported.
+    #[serde(default)]
+    stated_at: BTreeMap<StatedUse, Time>,
+}
+
+/// Which of its consumer's credentials an unnamed reader says that it uses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum StatedUse {
+    /// It has no list, so it may use any of them or only read the feed.
+    #[default]
+    Unknown,
+    /// Only those that are reported as an [`UnnamedUse`].
+    Listed,
+    /// Its list is invalid or too long to record.
+    All,
 }
 
 /// A node has seen a poll or an open stream without an instance name.
@@ -71,6 +87,8 @@ pub struct UnnamedReader {
     pub address: String,
     /// Whether two polls from this address were waiting at once.
     pub has_concurrent_polls: bool,
+    #[serde(default)]
+    pub stated_use: StatedUse,
 }
 
 /// A node has an open stream without an instance name that lists a credential as one that it uses.
@@ -159,7 +177,9 @@ impl UnnamedStreams {
     }
 
     fn record_reader(&mut self, reader: &UnnamedReader, now: Time) {
-        if !self.has_reader(now) {
+        let previous = self.stated_at.insert(reader.stated_use, now);
+        let is_new = self.is_closed || previous.is_none_or(|at| now.since(at) >= READER_GONE_AFTER);
+        if is_new && reader.stated_use == StatedUse::Unknown {
             self.reading_since = Some(now);
         }
         (self.read_at, self.is_closed) = (Some(now), false);
@@ -192,7 +212,7 @@ impl UnnamedReader {
         let may_show_several = (has_moved || self.has_concurrent_polls)
             && known.several_readers_at.is_none_or(|at| now.since(at) >= REPORT_INTERVAL);
         let newest_event = state.events().get(&state.revision());
-        let is_due = known.read_at.is_none_or(|at| {
+        let is_due = known.stated_at.get(&self.stated_use).is_none_or(|&at| {
             known.is_closed || is_report_due(at, now) || newest_event.is_some_and(|event| event.at > at)
         });
         state.has_restart_budget() && (may_show_several || is_due)
@@ -242,8 +262,13 @@ impl State {
                 let streams = &consumer.unnamed_streams;
                 // A consumer that declares several instances cannot acknowledge without a name.
                 let accepts_no_name = consumer.instances <= 1;
-                let is_replica = is_recent(streams.used_at.get(&rotation.credential).copied())
-                    || (accepts_no_name && may_acknowledge(streams));
+                let was_stated = |stated: StatedUse| is_recent(streams.stated_at.get(&stated).copied());
+                let is_used = was_stated(StatedUse::All)
+                    || is_recent(streams.used_at.get(&rotation.credential).copied());
+                if !is_used && was_stated(StatedUse::Listed) && !was_stated(StatedUse::Unknown) {
+                    return false;
+                }
+                let is_replica = is_used || (accepts_no_name && may_acknowledge(streams));
                 let is_left_behind =
                     is_replica && consumer.enforced.contains(*revision) && is_behind(streams, *revision);
                 !consumer.waived.contains(revision)

@@ -17,7 +17,7 @@ use crate::{
     feed::{
         budget::InstanceConnection,
         event::{ReasonCode, RevocationSubject},
-        unnamed_streams::UnnamedReader,
+        unnamed_streams::{StatedUse, UnnamedReader},
     },
     finding::Kind,
     level::Level,
@@ -151,8 +151,12 @@ fn a_consumer_that_reads_from_revolve_gets_a_rollback_unless_all_its_instances_c
                 machine.ok(ConnectInstance { reader, connection, program, replays_feed: true });
             }
             if has_unnamed_reader {
-                let address = "10.0.0.2".into();
-                let reader = UnnamedReader { consumer: name("edge"), address, has_concurrent_polls: false };
+                let reader = UnnamedReader {
+                    consumer: name("edge"),
+                    address: "10.0.0.2".into(),
+                    has_concurrent_polls: false,
+                    stated_use: StatedUse::Unknown,
+                };
                 machine.ok(ConfirmConnections { unnamed_readers: vec![reader], ..Default::default() });
             }
             let refused = kept(KeepReason::NewValueRefused);

@@ -12,7 +12,7 @@ use model::{
     command::{ConfirmConnections, ReportInstance},
     feed::{
         budget::InstanceConnection,
-        unnamed_streams::{UnnamedReader, UnnamedUse},
+        unnamed_streams::{StatedUse, UnnamedReader, UnnamedUse},
     },
     name::{ConsumerName, CredentialName},
     time::{Span, Time},
@@ -35,8 +35,8 @@ pub(crate) struct InstanceConnections {
     unnamed: Mutex<BTreeMap<UnnamedKey, UnnamedRequests>>,
 }
 
-/// A consumer, and the address from which it reads the feed without an instance name.
-type UnnamedKey = (ConsumerName, String);
+/// A consumer, the address from which it reads the feed without an instance name, and what that reader says it uses.
+type UnnamedKey = (ConsumerName, String, StatedUse);
 
 /// The requests that are open. An entry stays for one round after the last has finished, so that a short poll is seen.
 #[derive(Default)]
@@ -84,9 +84,10 @@ impl InstanceConnections {
         consumer: &ConsumerName,
         address: &str,
         is_poll: bool,
+        stated_use: StatedUse,
         credentials: Vec<CredentialName>,
     ) -> UnnamedRequestGuard<'_> {
-        let key = (consumer.clone(), address.to_owned());
+        let key = (consumer.clone(), address.to_owned(), stated_use);
         let mut unnamed = self.lock_unnamed();
         let requests = unnamed.entry(key.clone()).or_default();
         *requests.count_mut(is_poll) += 1;
@@ -136,7 +137,7 @@ impl InstanceConnections {
     fn unnamed_confirmation(&self, consensus: &dyn Consensus) -> Option<ConfirmConnections> {
         let (mut open, mut unnamed_readers) = (BTreeMap::<ConsumerName, usize>::new(), Vec::new());
         let mut uses = BTreeSet::new();
-        self.lock_unnamed().retain(|(consumer, address), requests| {
+        self.lock_unnamed().retain(|(consumer, address, stated_use), requests| {
             let used = requests.credentials.keys().cloned();
             uses.extend(used.map(|credential| UnnamedUse { consumer: consumer.clone(), credential }));
             *open.entry(consumer.clone()).or_default() += requests.streams;
@@ -147,6 +148,7 @@ impl InstanceConnections {
                     &mut requests.had_concurrent_polls,
                     requests.polls > 1,
                 ),
+                stated_use: *stated_use,
             });
             requests.streams + requests.polls > 0
         });

@@ -6,7 +6,7 @@ use api::v1;
 use model::{
     caps,
     command::{ConnectInstance, ConsumerAck, RemoveInstance, ReportInstance},
-    feed::budget::InstanceConnection,
+    feed::{budget::InstanceConnection, unnamed_streams::StatedUse},
     level::Level,
     name::CredentialName,
 };
@@ -40,6 +40,16 @@ pub(super) fn used_credentials<M>(request: &Request<M>) -> Vec<CredentialName> {
     followed_credentials(request)
         .filter(|names| names.len() <= caps::MAX_INSTANCE_CREDENTIALS)
         .unwrap_or_default()
+}
+
+pub(super) fn stated_use<M>(request: &Request<M>) -> StatedUse {
+    if request.metadata().get(api::INSTANCE_CREDENTIALS).is_none_or(|list| list.as_bytes().is_empty()) {
+        StatedUse::Unknown
+    } else if used_credentials(request).is_empty() {
+        StatedUse::All
+    } else {
+        StatedUse::Listed
+    }
 }
 
 /// Returns the credentials that the request's metadata lists, if the list is valid.

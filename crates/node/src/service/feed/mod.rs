@@ -31,7 +31,7 @@ use model::{
     caps,
     command::{ConsumerAck, ReportBlocker},
     evidence::AckBasis,
-    feed::budget::InstanceConnection,
+    feed::{budget::InstanceConnection, unnamed_streams::StatedUse},
     name::ConsumerName,
     refusal::Code,
 };
@@ -109,7 +109,8 @@ impl FeedHandler {
         let _unnamed = if let (FeedView::Own(consumer), None) = (&view, &reader)
             && !request.metadata().contains_key(api::UNTRACKED)
         {
-            Some(self.context.connections.track_unnamed(consumer, &call.address, true, Vec::new()))
+            let connections = &self.context.connections;
+            Some(connections.track_unnamed(consumer, &call.address, true, StatedUse::Unknown, Vec::new()))
         } else {
             None
         };
@@ -190,7 +191,8 @@ impl FeedHandler {
     ) -> Result<Response<ResponseStream<v1::WatchResponse>>, Status> {
         let (call, view) = self.authorize_reader(&request, |watch| watch).await?;
         let connect = instance::new_stream(&request, &view);
-        let credentials = instance::used_credentials(&request);
+        let (stated_use, credentials) =
+            (instance::stated_use(&request), instance::used_credentials(&request));
         let renews_token = request.metadata().contains_key(api::RENEW_TOKEN);
         let request = request.into_inner();
         let heartbeat = match request.heartbeat_ms {
@@ -199,7 +201,8 @@ impl FeedHandler {
         };
         stream::open_stream(call, |call, sender| async move {
             let _unnamed = if let (FeedView::Own(consumer), None) = (&view, &connect) {
-                Some(call.context.connections.track_unnamed(consumer, &call.address, false, credentials))
+                let connections = &call.context.connections;
+                Some(connections.track_unnamed(consumer, &call.address, false, stated_use, credentials))
             } else {
                 None
             };

@@ -565,22 +565,31 @@ async fn unnamed_polls_that_wait_at_once_are_reported() {
 
 #[tokio::test]
 async fn the_credentials_that_an_unnamed_stream_uses_are_reported() {
-    let node = node().upgraded();
-    let mut request = node.request("all", v1::WatchRequest::default());
-    request.metadata_mut().insert(api::INSTANCE_CREDENTIALS, "first,unknown".parse().unwrap());
-    let _stream = node.feed().watch(request).await.unwrap();
-    let reported = async {
-        loop {
-            for (_, command) in node.cluster.proposed_commands() {
-                if let Command::ConfirmConnections(confirmation) = command {
-                    return confirmation.unnamed_uses;
+    let too_long = ["first"; caps::MAX_INSTANCE_CREDENTIALS + 1].join(",");
+    for (list, stated_use, used) in [
+        ("first,unknown", StatedUse::Listed, vec!["first"]),
+        ("", StatedUse::Unknown, vec![]),
+        ("*", StatedUse::All, vec![]),
+        (too_long.as_str(), StatedUse::All, vec![]),
+    ] {
+        let node = node().upgraded();
+        let mut request = node.request("all", v1::WatchRequest::default());
+        request.metadata_mut().insert(api::INSTANCE_CREDENTIALS, list.parse().unwrap());
+        let _stream = node.feed().watch(request).await.unwrap();
+        let reported = async {
+            loop {
+                for (_, command) in node.cluster.proposed_commands() {
+                    if let Command::ConfirmConnections(confirmation) = command {
+                        return confirmation;
+                    }
                 }
+                tokio::time::sleep(Duration::from_millis(20)).await;
             }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    let uses = tokio::time::timeout(TIMEOUT, reported).await.expect("the stream is reported");
-    assert_eq!(Vec::from_iter(uses.iter().map(|it| it.credential.as_str())), ["first"]);
+        };
+        let report = tokio::time::timeout(TIMEOUT, reported).await.expect("the stream is reported");
+        assert_eq!(report.unnamed_readers[0].stated_use, stated_use, "{list}");
+        assert_eq!(Vec::from_iter(report.unnamed_uses.iter().map(|it| it.credential.as_str())), used);
+    }
 }
 
 #[tokio::test]

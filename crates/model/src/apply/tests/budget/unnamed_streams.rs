@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::*;
 use crate::{
     features::consumer_health::ConsumerHealth,
-    feed::unnamed_streams::{UnnamedReader, UnnamedUse},
+    feed::unnamed_streams::{StatedUse, UnnamedReader, UnnamedUse},
     name::NodeId,
 };
 
@@ -26,17 +26,29 @@ impl Rollout {
     }
 
     fn poll_without_name(&mut self) {
+        self.read_without_name(StatedUse::Unknown);
+    }
+
+    fn read_without_name(&mut self, stated_use: StatedUse) {
         self.machine.wait(Span::seconds(1));
-        let reader =
-            UnnamedReader { consumer: name("edge"), address: "10.0.0.1".into(), has_concurrent_polls: false };
+        let reader = UnnamedReader {
+            consumer: name("edge"),
+            address: "10.0.0.1".into(),
+            has_concurrent_polls: false,
+            stated_use,
+        };
         if reader.is_news(&self.machine.state, self.machine.state.now()) {
             self.machine.ok(ConfirmConnections { unnamed_readers: vec![reader], ..Default::default() });
         }
     }
 
-    /// An unnamed stream lists this credential. Returns whether that was reported.
+    /// An unnamed stream lists this credential, or `*` for too many. Returns whether the credential was reported.
     fn use_without_name(&mut self, credential: &str) -> bool {
-        self.poll_without_name();
+        if credential == "*" {
+            self.read_without_name(StatedUse::All);
+            return false;
+        }
+        self.read_without_name(StatedUse::Listed);
         let used = UnnamedUse { consumer: name("edge"), credential: name(credential) };
         let is_news = used.is_news(&self.machine.state, self.machine.state.now());
         if is_news {
@@ -120,8 +132,8 @@ fn unnamed_pollers_get_the_full_overlap_unless_one_replica_could_have_made_their
         let mut rollout = Rollout::serving(Machine::alternating(), 0, &[]);
         for host in &hosts {
             rollout.machine.wait(Span::seconds(seconds));
-            let address = format!("10.0.0.{host}");
-            let reader = UnnamedReader { consumer: name("edge"), address, has_concurrent_polls };
+            let (address, stated_use) = (format!("10.0.0.{host}"), StatedUse::Unknown);
+            let reader = UnnamedReader { consumer: name("edge"), address, has_concurrent_polls, stated_use };
             if reader.is_news(&rollout.machine.state, rollout.machine.state.now()) {
                 rollout
                     .machine
@@ -158,11 +170,11 @@ fn an_unnamed_poller_beside_a_named_replica_delays_only_its_first_rotation() {
 #[test]
 fn an_unnamed_stream_that_uses_the_credential_is_awaited_in_every_rotation() {
     for (declared, instances) in [(0, &["a"][..]), (2, &["a", "b"][..])] {
-        for listed in ["orders-db", "another"] {
+        for listed in ["orders-db", "*", "another"] {
             let mut rollout = Rollout::serving(Machine::alternating(), declared, &[]);
             // It uses the credential during three rotations, and afterwards only reads the feed.
             for round in 0..4 {
-                let is_used = listed == "orders-db" && round < 3;
+                let is_used = listed != "another" && round < 3;
                 let idle = |rollout: &mut Rollout| {
                     let reports = (0..200).filter(|_| {
                         rollout.machine.wait(Span::seconds(19));
@@ -173,15 +185,35 @@ fn an_unnamed_stream_that_uses_the_credential_is_awaited_in_every_rotation() {
                 idle(&mut rollout);
                 rollout.publish(&[]);
                 instances.iter().for_each(|instance| rollout.enforce(instance));
-                let may_acknowledge = round == 0 && declared == 0;
                 let case = format!("{declared} declared, {listed}, round {round}");
-                assert_eq!(rollout.is_acknowledged(), !is_used && !may_acknowledge, "{case}");
+                assert_eq!(rollout.is_acknowledged(), !is_used, "{case}");
                 idle(&mut rollout);
                 rollout.machine.run(rollout.id);
                 assert_eq!(rollout.machine.stage(rollout.id), RotationStage::Settled, "{case}");
             }
         }
     }
+}
+
+#[test]
+fn unnamed_streams_that_list_other_credentials_neither_delay_a_rotation_nor_hide_a_new_replica() {
+    let mut rollout = Rollout::serving(Machine::alternating(), 0, &[]);
+    rollout.use_without_name("another");
+    rollout.keep_streams(&[(1, 2)], 1);
+    rollout.publish(&[]);
+    rollout.enforce("a");
+    assert!(rollout.is_acknowledged());
+    rollout.keep_streams(&[(1, 1)], 1);
+    for _ in 0..60 {
+        rollout.machine.wait(Span::minutes(1));
+        rollout.use_without_name("another");
+    }
+    rollout.machine.run(rollout.id);
+
+    rollout.poll_without_name();
+    rollout.publish(&[]);
+    rollout.enforce("a");
+    assert!(!rollout.is_acknowledged());
 }
 
 #[test]

@@ -33,7 +33,7 @@ impl Move {
             },
             feed::{
                 budget::{InstanceConnection, InstanceState as S, StateReport},
-                unnamed_streams::{UnnamedReader, UnnamedStreamReport, UnnamedUse},
+                unnamed_streams::{StatedUse, UnnamedReader, UnnamedStreamReport, UnnamedUse},
             },
         };
         let connection = InstanceConnection::Stream(1);
@@ -55,6 +55,7 @@ impl Move {
                     consumer: consumer.clone(),
                     address: format!("10.0.0.{}", self.b % 3),
                     has_concurrent_polls: false,
+                    stated_use: pick(&[StatedUse::Unknown, StatedUse::Listed, StatedUse::All], self.c / 4),
                 }],
                 unnamed_uses: vec![UnnamedUse {
                     consumer: consumer.clone(),
