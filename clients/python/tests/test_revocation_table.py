@@ -69,6 +69,18 @@ def test_an_abort_taints_the_version_that_it_replaces() -> None:
     assert [table.standing("orders-db", version) for version in (1, 2)] == ["active", "tainted"]
 
 
+def test_a_snapshot_does_not_bring_back_an_aborted_version_but_one_that_was_lost() -> None:
+    for is_aborted in (True, False):
+        table = RevocationTable()
+        table.observe(event("credential-rotated", 2))
+        if is_aborted:
+            table.observe(event("credential-restored", 1))
+        for version in (1, 2):
+            listed = Version(credential="orders-db", version=version, state="active")
+            table.observe(Snapshot(revision=9, versions=(listed,)))
+        assert table.is_revoked("orders-db", 2) == is_aborted
+
+
 def test_only_a_new_value_makes_a_revoked_number_valid_again() -> None:
     restored = Snapshot(revision=9, versions=(Version(credential="orders-db", version=1, state="active"),))
     updates: list[Event | Snapshot] = [

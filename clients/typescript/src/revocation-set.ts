@@ -69,6 +69,7 @@ export class RevocationTable {
     if (update.kind === "snapshot") {
       // Revocations are permanent, but a restored cluster may have lost one.
       const listed = update.versions.map((row) => ({ ...row, wasRevoked: this.#wasRevoked(row) }));
+      const before = this.#versions;
       this.#hasSnapshot = true;
       this.#versions = new Map();
       for (const { credential, version, state, wasRevoked } of listed) {
@@ -81,6 +82,7 @@ export class RevocationTable {
         this.#versionsOf(credential).set(version, isKnown && !wasRevoked ? state : "revoked");
         this.#remember(credential, version);
       }
+      this.#rememberEndedAborts(before);
     } else if (update.kind === "grant-ended") {
       this.#endedGrants.add(update.grant ?? "");
     } else if (update.credential !== null && update.version !== null) {
@@ -98,6 +100,22 @@ export class RevocationTable {
       this.#permanentlyRevoked.add(`${credential}@${version}`);
     } else {
       this.#permanentlyRevoked.delete(`${credential}@${version}`);
+    }
+  }
+
+  /**
+   * A version above the active one was aborted or only staged, so it has ended if the snapshot omits it. An active
+   * version that is omitted may instead have been lost by a restore, and still be in use.
+   */
+  #rememberEndedAborts(before: Map<string, Map<number, Standing>>): void {
+    for (const [credential, listed] of this.#versions) {
+      const known = [...(before.get(credential) ?? [])];
+      const active = known.filter(([, standing]) => standing === "active");
+      for (const [version] of known) {
+        if (active.length > 0 && active.every(([number]) => number < version) && !listed.has(version)) {
+          this.#permanentlyRevoked.add(`${credential}@${version}`);
+        }
+      }
     }
   }
 

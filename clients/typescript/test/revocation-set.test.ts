@@ -53,6 +53,27 @@ test("a snapshot does not bring back a revoked version", async () => {
   assert.deepEqual([set.isRevoked("orders-db", 1), set.isRevoked("orders-db", 3)], [true, false]);
 });
 
+test("a snapshot does not bring back an aborted version, but one that was lost", async () => {
+  const row = (version: number, state = "active") => ({ credential: "orders-db", version, state });
+  const headers = { "content-type": "application/problem+json" };
+  const gone = () => Response.json({ code: "history_gone" }, { status: 410, headers });
+  for (const isAborted of [true, false]) {
+    const versions = isAborted ? [row(1), row(2, "tainted")] : [row(1, "tainted"), row(2)];
+    const script = new Script(
+      Response.json({ revision: 1, versions }),
+      gone(),
+      Response.json({ revision: 2, versions: [row(1)] }),
+      gone(),
+      Response.json({ revision: 9, versions: [row(2)] }),
+      Response.json({ events: [], upTo: 9, at: "2026-01-01T00:00:00.000Z" }),
+    );
+    const set = new Client({ addr: "https://node-1", token: "canary", fetch: script.fetch }).revocationSet();
+    await set.ready();
+    set.close();
+    assert.deepEqual([set.health().revision, set.isRevoked("orders-db", 2)], [9, isAborted]);
+  }
+});
+
 test("only a new value makes a revoked number valid again", async () => {
   const revoked = { kind: "credential-revoked", version: 1, reasonCode: "key-compromise" } as const;
   for (const kind of ["credential-restored", "hold-lifted", "credential-rotated"] as const) {

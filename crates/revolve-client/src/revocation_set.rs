@@ -127,6 +127,18 @@ impl RevocationSet {
             };
             self.store(&listed.credential, listed.version, standing);
         }
+        self.remember_ended_aborts(&before);
+    }
+
+    /// A version above the active one was aborted or only staged, so it has ended if the snapshot omits it. An active
+    /// version that is omitted may instead have been lost by a restore, and still be in use.
+    fn remember_ended_aborts(&mut self, before: &BTreeMap<String, BTreeMap<u32, Standing>>) {
+        for (credential, known) in before {
+            let active = known.iter().rfind(|(_, standing)| **standing == Standing::Active);
+            let (Some((active, _)), Some(listed)) = (active, self.versions.get(credential)) else { continue };
+            let ended = known.keys().filter(|version| **version > *active && !listed.contains_key(*version));
+            self.permanently_revoked.extend(ended.map(|version| (credential.clone(), *version)));
+        }
     }
 
     fn apply(&mut self, event: &Event) {
@@ -270,6 +282,24 @@ mod tests {
             assert!(set.is_revoked("orders-db", 1));
             set.observe(&snapshot(10, 3));
             assert!(!set.is_revoked("orders-db", 3));
+        }
+    }
+
+    #[test]
+    fn a_snapshot_does_not_bring_back_an_aborted_version_but_one_that_was_lost() {
+        let snapshot = |revision, version| {
+            let listed = VersionStanding { credential: "orders-db".into(), version, state: "active".into() };
+            Update::Snapshot(Snapshot { revision, versions: vec![listed] })
+        };
+        for is_aborted in [true, false] {
+            let mut set = RevocationSet::new();
+            set.observe(&event(1, EventKind::CredentialRotated, 2, ""));
+            if is_aborted {
+                set.observe(&event(2, EventKind::CredentialRestored, 1, ""));
+            }
+            set.observe(&snapshot(9, 1));
+            set.observe(&snapshot(10, 2));
+            assert_eq!(set.is_revoked("orders-db", 2), is_aborted);
         }
     }
 

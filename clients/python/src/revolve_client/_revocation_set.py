@@ -65,6 +65,7 @@ class RevocationTable:
                 standing = _parse_standing("revoked" if was_revoked else row.state)
                 versions.setdefault(row.credential, {})[row.version] = standing
                 self._remember(row.credential, row.version, standing)
+            self._remember_ended_aborts(versions)
             self._versions, self._has_snapshot = versions, True
         elif update.kind == "grant-ended":
             self._ended_grants |= {update.grant or ""}
@@ -82,6 +83,15 @@ class RevocationTable:
             self._permanently_revoked.add((credential, version))
         else:
             self._permanently_revoked.discard((credential, version))
+
+    def _remember_ended_aborts(self, snapshot: dict[str, dict[int, Standing]]) -> None:
+        # A version above the active one was aborted or only staged, so it has ended if the snapshot omits it. An active
+        # version that is omitted may instead have been lost by a restore, and still be in use.
+        for credential, listed in snapshot.items():
+            known = self._versions.get(credential, {})
+            if active := [number for number, standing in known.items() if standing == "active"]:
+                ended = (number for number in known if number > max(active) and number not in listed)
+                self._permanently_revoked.update((credential, number) for number in ended)
 
     def _was_revoked(self, credential: str, version: int) -> bool:
         if (credential, version) in self._permanently_revoked:
