@@ -90,7 +90,7 @@ impl State {
         self.advance_revision_to(event.revision);
         self.counters.revision = event.revision;
         if let Some(old) = event.revision.checked_sub(caps::MAX_FEED_EVENTS) {
-            self.feed.events.remove(&old);
+            self.drop_event_in_restore(old);
         }
         self.feed.events.put(event.revision, event);
     }
@@ -100,9 +100,18 @@ impl State {
         if revision > self.counters.revision + 1 {
             let revisions: Vec<u64> = self.events().iter().map(|(revision, _)| *revision).collect();
             for old in revisions {
-                self.feed.events.remove(&old);
+                self.drop_event_in_restore(old);
             }
             self.counters.revision = revision - 1;
+        }
+    }
+
+    /// A consumer that has not enforced the event of a revocation has missed it, as if the feed had pruned it.
+    fn drop_event_in_restore(&mut self, revision: u64) {
+        let Some(event) = self.feed.events.remove(&revision) else { return };
+        if self.level() >= Level::SIXTH && event.revocation.is_some() {
+            self.require_snapshots_for_pruned(&event);
+            self.record_missed_revocation(&event);
         }
     }
 

@@ -1,13 +1,14 @@
 //! A rotation or a revocation outlives the event that announced it, which may be pruned or dropped by a restore.
 
-use super::machine::{Machine, adopt, consumer, credential, name, revoke, schedule};
+use super::machine::{Machine, adopt, consumer, credential, name, restore_params, revoke, schedule};
 use crate::{
-    caps,
+    RestoreParams, caps,
     command::{
         AcknowledgeEvents, ConsumerAck, PutConsumer, PutCredential, RaiseLevel, Receipt, TriggerSchedule,
         WaiveReceipt,
     },
     feed::event::{EventKind, EventSubject, ReasonCode, Revocation, RevocationSubject},
+    ledger::LedgerChainError,
     level::Level,
     name::RevocationId,
     process::attempt::Step,
@@ -93,6 +94,29 @@ fn a_later_receipt_does_not_count_for_a_pruned_revocation() {
             assert_eq!(machine.consumer("edge").enforced.cursor(), last);
         }
         assert!(machine.state.is_acked(&revocation), "{instances:?}");
+    }
+}
+
+#[test]
+fn a_later_receipt_does_not_count_for_a_revocation_whose_event_a_restore_has_dropped() {
+    let mut machine = Machine::alternating();
+    machine.ok(RaiseLevel { to: Level::NEWEST });
+    machine.ok(consumer("edge", true));
+    machine.state.drain_ledger();
+    let mut backup = machine.state.clone();
+    machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::KeyCompromise));
+    let revocation = machine.state.revocations().values().next().unwrap().clone();
+    let params = RestoreParams { skipped_revisions: 1_000, ..restore_params(machine.now) };
+    backup.restore(machine.state.drain_ledger().into_iter().map(Ok::<_, LedgerChainError>), &params).unwrap();
+    machine.state = backup;
+
+    machine.append_events(1);
+    machine.deliver("edge");
+    let last = machine.state.revision();
+    // The second range is the receipt for a snapshot.
+    for (first, is_acked) in [(last, false), (1, true)] {
+        assert_eq!(machine.send_receipt("edge", Receipt::Enforced, &[(first, last)]), []);
+        assert_eq!(machine.state.is_acked(&revocation), is_acked);
     }
 }
 
