@@ -110,20 +110,19 @@ impl Archive {
         created.map_err(|error| self.storage_error(&error))
     }
 
-    /// Creates a file, and holds a shared lock on it until the result is dropped. Returns `None` if it got no lock.
+    /// Creates a file, and holds a shared lock on it until the result is dropped. Returns `None` for a bucket. The
+    /// inner error means that only the locking has failed.
     pub(crate) async fn lock_shared(
         &self,
         state: &State,
         dir: &str,
         name: &str,
-    ) -> Result<Option<File>, HistoryError> {
+    ) -> Result<Option<io::Result<File>>, HistoryError> {
         let Storage::Directory(root) = &self.storage else { return Ok(None) };
-        let lock = |path: &Path| {
-            let file = File::options().read(true).append(true).create(true).open(path)?;
-            // The backup must go on without the lock. Where locking fails, `is_locked` fails too, which prevents a takeover.
-            Ok(file.try_lock_shared().is_ok().then_some(file))
-        };
-        write_in(root, state, (dir, name), lock).await.map_err(|error| self.storage_error(&error))
+        write_in(root, state, (dir, name), open_and_lock)
+            .await
+            .map(Some)
+            .map_err(|error| self.storage_error(&error))
     }
 
     /// Whether a process holds a lock on the file. It is an error if the storage has locks but does not show this one.
@@ -309,6 +308,11 @@ fn has_used_archive(state: &State) -> bool {
         || state.backup_progress().is_some_and(|progress| progress.archived.index > 0)
 }
 
+fn open_and_lock(path: &Path) -> io::Result<io::Result<File>> {
+    let file = File::options().read(true).append(true).create(true).open(path)?;
+    Ok(file.try_lock_shared().map(|()| file).map_err(io::Error::from))
+}
+
 fn is_locked(path: &Path) -> io::Result<bool> {
     // NFS grants an exclusive lock only on a file that is open for writing. Elsewhere, reading is enough for the file of a
     // writer that runs as another user.
@@ -338,7 +342,19 @@ fn check_mounted(root: &Path, cluster: &str, was_used: bool) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::{File, is_locked};
+    use super::{File, is_locked, open_and_lock};
+
+    #[test]
+    fn a_writer_learns_that_it_got_no_lock_and_can_try_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("lock");
+        let other = File::create(&path).unwrap();
+        other.lock().unwrap();
+        assert!(open_and_lock(&path).unwrap().is_err());
+        other.unlock().unwrap();
+        let _writer = open_and_lock(&path).unwrap().unwrap();
+        assert!(is_locked(&path).unwrap());
+    }
 
     #[test]
     fn a_lock_that_cannot_be_inspected_does_not_count_as_released() {

@@ -98,8 +98,9 @@ impl Archive {
         self.check_not_superseded(state, roots).await.and(stored)
     }
 
-    /// Shows other copies of the cluster that this process is running, until the returned file is dropped.
-    pub async fn lock_as_writer(&self, state: &State) -> Result<Option<File>, HistoryError> {
+    /// Shows other copies of the cluster that this process is running, until the returned file is dropped. Returns
+    /// `None` for a bucket. The inner error means that only the locking has failed.
+    pub async fn lock_as_writer(&self, state: &State) -> Result<Option<io::Result<File>>, HistoryError> {
         self.lock_shared(state, WRITERS_DIR, &file_name(state.timeline_id(), LOCK)).await
     }
 

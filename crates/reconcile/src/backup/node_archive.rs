@@ -1,6 +1,6 @@
 //! Connects a running node's log and keys to its archive.
 
-use std::{fs::File, path::PathBuf, sync::Arc, time::Duration};
+use std::{fs::File, io, path::PathBuf, sync::Arc, time::Duration};
 
 use archive::{
     Archive, HistoryError,
@@ -39,7 +39,7 @@ struct WriterSession {
     /// The entries of the last log file that this node has stored.
     last_log: Option<(u64, u64)>,
     /// See [`Archive::lock_as_writer`].
-    lock: Option<File>,
+    lock: Option<io::Result<File>>,
     next_heartbeat: Instant,
     next_file_check: Instant,
 }
@@ -175,8 +175,17 @@ impl NodeArchive {
         let Some(head) = &session.head else { return Ok(()) };
         session.next_heartbeat = Instant::now() + self.archive.heartbeat_interval();
         self.archive.write_head(state, head, &self.keys.root_keys(state)).await?;
-        if session.lock.is_none() {
-            session.lock = self.archive.lock_as_writer(state).await?;
+        // The backup goes on without the lock, because rotations wait for it.
+        if !matches!(session.lock, Some(Ok(_))) {
+            let lock = self.archive.lock_as_writer(state).await?;
+            if let (None, Some(Err(error))) = (&session.lock, &lock) {
+                tracing::warn!(
+                    %error,
+                    "failed to take the writer's lock in the archive, and will retry; until then, a restore may take this \
+                     cluster for stopped while it has only stalled"
+                );
+            }
+            session.lock = lock;
         }
         Ok(())
     }
