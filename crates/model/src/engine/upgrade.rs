@@ -52,6 +52,7 @@ impl Apply for RaiseLevel {
         }
         if reaches(Level::SIXTH) {
             state.repeat_undone_holds();
+            state.record_earlier_locks();
             state.waive_guards_of_exposed_credentials();
         }
         if self.to >= Level::SIXTH {

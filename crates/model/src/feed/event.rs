@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     name::{CredentialName, GrantId, IdentityName, RevocationId, TargetName},
     note::Note,
+    stored,
     table::Row,
     time::{Span, Time},
 };
@@ -133,6 +134,9 @@ pub struct Revocation {
     pub deadline: Time,
     /// When and by whom a hold was lifted.
     pub lifted: Option<(Time, String)>,
+    /// For a hold on an identity, when that identity was locked. The hold itself may be older or newer than the lock.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub locked_at: Option<Time>,
 }
 
 impl Row for Revocation {

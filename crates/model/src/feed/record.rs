@@ -30,13 +30,16 @@ impl State {
             revisions,
             deadline: self.now().plus(command.ack_within),
             lifted: None,
+            locked_at: None,
         };
         self.write_revocation(revocation);
     }
 
     pub(crate) fn write_revocation(&mut self, revocation: Revocation) {
-        // A restore may also bring a reason from a ledger that is at a higher level than the backup.
-        let revocation = Revocation { reason: revocation.reason.stored_at(self.level()), ..revocation };
+        // A restore may also bring a revocation from a ledger that is at a higher level than the backup.
+        let locked_at = if self.level() < Level::SIXTH { None } else { revocation.locked_at };
+        let revocation =
+            Revocation { reason: revocation.reason.stored_at(self.level()), locked_at, ..revocation };
         self.index.update_hold(&revocation);
         hooks::announce(self, CoreEvent::RevocationWritten(&revocation));
         self.feed.revocations.put(revocation.id, revocation);

@@ -174,6 +174,7 @@ impl State {
             revisions: vec![event.revision],
             deadline: event.deadline,
             lifted: None,
+            locked_at: None,
         };
         self.write_revocation(revocation);
         id

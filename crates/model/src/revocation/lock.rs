@@ -56,6 +56,7 @@ impl Apply for LockIdentity {
             ack_within: RotationPolicy::default().ack_within,
         };
         let hold = state.revoke(actor, &revocation(ReasonCode::Hold), true)?;
+        state.record_lock(&self.name, state.now());
         state.revoke_exchanged_consumer_tokens(|token| token.identity.as_ref() == Some(&self.name));
         match state.revoke(actor, &revocation(ReasonCode::PrivilegeWithdrawn), false) {
             Ok(withdrawal) => Ok(merge_revocation_effects(hold, withdrawal)),
@@ -134,19 +135,43 @@ impl State {
         (!has_live_version && self.is_locked(identity)).then_some(identity)
     }
 
-    /// Replaces what a lock has withdrawn, if `id` was its hold. Both have the same time and subject, which distinguishes
-    /// a lock from a plain hold during which someone has withdrawn a credential.
-    pub(super) fn rotate_if_lock_lifted(&mut self, id: RevocationId) {
-        let Some(hold) = self.revocations().get(&id).cloned() else { return };
-        let RevocationSubject::Identity(identity) = &hold.subject else { return };
-        if self.level() < Level::SIXTH || self.is_locked(identity) {
+    /// Records the locks from below feature level 6. Their only trace is a withdrawal with the time and subject of a hold.
+    pub(crate) fn record_earlier_locks(&mut self) {
+        for hold in Vec::from_iter(self.active_holds().cloned()) {
+            if let RevocationSubject::Identity(identity) = &hold.subject
+                && self.revocations().values().any(|it| it.at == hold.at && withdraws_identity(it, identity))
+            {
+                self.record_lock(identity, hold.at);
+            }
+        }
+    }
+
+    /// Records a lock on the identity's active holds. A repeated lock keeps the time of the first.
+    fn record_lock(&mut self, identity: &IdentityName, locked_at: Time) {
+        if self.level() < Level::SIXTH {
             return;
         }
-        let is_from_lock = |it: &Revocation| it.at == hold.at && it.subject == hold.subject;
+        let outdated =
+            self.identity_holds(identity).filter(|it| it.locked_at.is_none_or(|at| at > locked_at));
+        for hold in Vec::from_iter(outdated.cloned()) {
+            self.write_revocation(Revocation { locked_at: Some(locked_at), ..hold });
+        }
+    }
+
+    /// Replaces what a lock has withdrawn, once the last hold on its identity is lifted.
+    pub(super) fn rotate_if_lock_lifted(&mut self, id: RevocationId) {
+        let Some(hold) = self.revocations().get(&id).cloned() else { return };
+        let (RevocationSubject::Identity(identity), Some(locked_at)) = (&hold.subject, hold.locked_at) else {
+            return;
+        };
+        if self.is_locked(identity) {
+            self.record_lock(identity, locked_at);
+            return;
+        }
         let credentials: Vec<CredentialName> = self.index.credentials_of(identity).cloned().collect();
         for credential in credentials {
-            if self.withdrawal_of(&credential).is_some_and(is_from_lock) {
-                self.rotate_after_unlock(&credential, hold.at);
+            if self.withdrawal_of(&credential).is_some_and(|it| withdraws_identity(it, identity)) {
+                self.rotate_after_unlock(&credential, locked_at);
             }
         }
     }
@@ -175,4 +200,10 @@ impl State {
             }
         }
     }
+}
+
+/// Whether a revocation has the form with which a lock ends the identity's logins.
+fn withdraws_identity(revocation: &Revocation, identity: &IdentityName) -> bool {
+    revocation.code == ReasonCode::PrivilegeWithdrawn
+        && matches!(&revocation.subject, RevocationSubject::Identity(name) if name == identity)
 }

@@ -267,3 +267,36 @@ fn lifting_a_hold_replaces_only_what_its_lock_has_revoked_from_level_6() {
         assert_eq!(machine.credential().current, expected, "{level:?}, {is_lock}, {is_retired}");
     }
 }
+
+#[test]
+fn lifting_a_hold_follows_the_recorded_lock_and_not_the_times() {
+    for (steps, expected) in [
+        ("upgrade hold wait lock", Some(2)),
+        ("upgrade hold wait lock wait lock", Some(2)),
+        ("lock wait upgrade", Some(2)),
+        ("hold wait upgrade lock", Some(2)),
+        ("upgrade hold withdraw", None),
+        ("upgrade hold wait withdraw wait lock", None),
+        ("hold wait withdraw upgrade", None),
+    ] {
+        let mut machine = Machine::alternating();
+        machine.ok(crate::command::RaiseLevel { to: crate::level::Level::FIFTH });
+        let orders = || RevocationSubject::Identity(name("orders"));
+        for step in steps.split(' ') {
+            match step {
+                "upgrade" => drop(machine.ok(crate::command::RaiseLevel { to: crate::level::Level::SIXTH })),
+                "hold" => drop(machine.ok(revoke(orders(), ReasonCode::Hold))),
+                "withdraw" => drop(machine.ok(revoke(orders(), ReasonCode::PrivilegeWithdrawn))),
+                "lock" => drop(machine.ok(lock("orders"))),
+                _ => machine.wait(Span::seconds(1)),
+            }
+        }
+        machine.run(machine.credential().rotation.unwrap());
+        let id = machine.state.active_holds().next().unwrap().id;
+        machine.ok(LiftRevocation { id, reason: "over".into() });
+        if let Some(rotation) = machine.credential().rotation {
+            machine.run(rotation);
+        }
+        assert_eq!(machine.credential().current, expected, "{steps}");
+    }
+}

@@ -184,3 +184,15 @@ fn the_use_of_the_new_login_is_stored_from_level_6_on() {
         assert_eq!(StampedCommand::decode(&stamped.encode()).ok(), Some(stamped));
     }
 }
+
+#[test]
+fn a_lock_is_stored_on_its_hold_from_level_6_on() {
+    for (level, expected) in [(Level::FIFTH, None), (Level::SIXTH, Some(START.0))] {
+        let mut machine = Machine::alternating();
+        machine.ok(RaiseLevel { to: level });
+        machine.ok(LockIdentity { name: name("orders"), reason: "why".into() });
+        let hold = machine.state.active_holds().next().unwrap();
+        assert_eq!(serde_json::to_value(hold).unwrap()["locked_at"].as_u64(), expected);
+        assert_eq!(crate::stored::required_level(hold) == Level::SIXTH, expected.is_some());
+    }
+}
