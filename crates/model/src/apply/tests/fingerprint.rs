@@ -281,6 +281,64 @@ fn readers_follow_a_value_to_any_name() {
 }
 
 #[test]
+fn an_owner_who_has_left_knows_an_original_value_under_any_name() {
+    for (steps, number, exposed) in [
+        ("pause leave release", 7, true),
+        ("pause leave handover release", 7, true),
+        ("release leave", 7, true),
+        ("release leave", 8, false),
+        ("release", 7, false),
+        ("rotate release leave", 8, false),
+    ] {
+        let mut machine = with_adopted_value();
+        machine.ok(super::machine::schedule("nightly", "orders-db"));
+        let owned_by_ledger = |text| crate::command::PutIdentity { owner: "ledger".into(), ..identity(text) };
+        for step in steps.split(' ') {
+            let reason = step.to_owned();
+            let command: Command = match step {
+                "pause" => {
+                    crate::command::PauseSchedule { name: name("nightly"), reason, until: None }.into()
+                }
+                "leave" => RecordDeparture { owner: "Payments".into(), has_left: true, reason }.into(),
+                "handover" => owned_by_ledger("orders").into(),
+                "release" => ReleaseCredential { name: name("orders-db"), reason }.into(),
+                _ => {
+                    rotate_to(&mut machine, single().next_username(None), 8);
+                    continue;
+                }
+            };
+            machine.ok(command);
+        }
+        machine.ok(owned_by_ledger("billing"));
+        let adopt = Some(AdoptedSecret { sealed: value(number), ..adopt(&single()) });
+        machine.ok(PutCredential { name: name("billing-db"), adopt, ..adoption("billing", 1) });
+        let objects = finding_objects(&machine, Kind::SecretExposed);
+        assert_eq!(objects.iter().any(|it| it == "credential/billing-db"), exposed, "{steps}, {number}");
+    }
+}
+
+#[test]
+fn an_adoption_inherits_the_readers_of_all_released_logins_with_its_password() {
+    let mut machine = with_key(Machine::with_target());
+    machine.ok(RaiseLevel { to: Level::NEWEST });
+    let put = |text: &str, number| PutCredential {
+        adopt: Some(AdoptedSecret { sealed: value(number), ..adopt(&single()) }),
+        ..credential(text, single())
+    };
+    for (text, number, reader) in [("a", 7, "ada"), ("b", 7, "adam"), ("c", 6, "bo"), ("d", 8, "cy")] {
+        machine.ok(put(text, number));
+        let read =
+            RecordSecretRead { credential: name(text), version: 1, reader: None, address: String::new() };
+        machine.ok_by(reader, read);
+        machine.ok(ReleaseCredential { name: name(text), reason: "moved".into() });
+    }
+    machine.ok(put("orders-db", 7));
+    let activity = machine.state.identity_activity(&name("orders"));
+    let readers = activity.read_by.get(&machine.credential().name).unwrap();
+    assert_eq!(Vec::from_iter(readers.keys().map(String::as_str)), ["ada", "adam"]);
+}
+
+#[test]
 fn a_hold_outlives_a_release_and_its_event() {
     let subjects = [
         RevocationSubject::Version(name("orders-db"), 1),

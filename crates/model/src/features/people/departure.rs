@@ -356,10 +356,7 @@ impl State {
 
     /// The present or former owner who has left, if the credential still has a value from before Revolve managed it.
     fn exposing_owner(&self, credential: &Credential) -> Option<String> {
-        let present = self.identities().get(&credential.identity)?.owner.to_lowercase();
-        let activity = self.identity_activities().get(&credential.identity);
-        let former = activity.and_then(|it| it.former_owners.get(&credential.name)).cloned();
-        let owner = former.into_iter().chain([present]).find(|it| self.departures().contains(it))?;
+        let owner = self.former_and_present_owner(credential).find(|it| self.departures().contains(it))?;
         let is_adopted = self.versions_of(&credential.name).any(|version| {
             version.is_adopted() && matches!(version.state, VersionState::Active | VersionState::Tainted)
         });
@@ -367,6 +364,14 @@ impl State {
             .versions_of(&credential.name)
             .all(|version| version.verified.is_none() && version.revoked_revision.is_none());
         (is_adopted || was_never_rotated || self.has_unrotated_user(credential)).then_some(owner)
+    }
+
+    /// The credential's former owner, if one is remembered, and its present one, in lower case.
+    pub(crate) fn former_and_present_owner(&self, credential: &Credential) -> impl Iterator<Item = String> {
+        let present = self.identities().get(&credential.identity).map(|it| it.owner.to_lowercase());
+        let activity = self.identity_activities().get(&credential.identity);
+        let former = activity.and_then(|it| it.former_owners.get(&credential.name)).cloned();
+        former.into_iter().chain(present)
     }
 
     /// Must be called before an identity gets another owner, which does not change what the departed one knows.
@@ -404,7 +409,7 @@ impl State {
     }
 
     /// Whether one of two alternating users still has its password from before Revolve managed it.
-    fn has_unrotated_user(&self, credential: &Credential) -> bool {
+    pub(crate) fn has_unrotated_user(&self, credential: &Credential) -> bool {
         // A version that was verified has replaced its user's password, even if its rotation was then aborted.
         let was_installed = |version: &Version| {
             Some(version.number) <= credential.current

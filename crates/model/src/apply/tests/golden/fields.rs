@@ -196,3 +196,16 @@ fn a_lock_is_stored_on_its_hold_from_level_6_on() {
         assert_eq!(crate::stored::required_level(hold) == Level::SIXTH, expected.is_some());
     }
 }
+
+#[test]
+fn a_released_value_keeps_its_fields() {
+    let released = crate::features::leaks::fingerprint::ReleasedValue {
+        identity: name("i"),
+        read_by: ["r".to_owned()].into(),
+        owners: ["o".to_owned()].into(),
+    };
+    assert_eq!(
+        serde_json::to_string(&released).unwrap(),
+        r#"{"identity":"i","read_by":["r"],"owners":["o"]}"#
+    );
+}

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{LeakSubject, ReleasedValue};
+use super::{LeakSubject, ReleasedValue, SubjectFingerprints};
 use crate::{
     State,
     feed::event::{EventSubject, Revocation, RevocationSubject},
@@ -53,24 +53,29 @@ impl State {
         })
     }
 
-    /// Keeps the identity and the readers of a credential with its fingerprints. Must be called before it is released.
+    /// Keeps who knows the values of a credential with their fingerprints. Must be called before it is released.
     pub(crate) fn remember_released_values(&mut self, name: &CredentialName) {
         if self.level() < Level::SIXTH {
             return;
         }
-        let Some(identity) = self.credentials().get(name).map(|it| it.identity.clone()) else { return };
+        let Some(credential) = self.credentials().get(name).cloned() else { return };
         let with_value = self.versions_of(name).filter(|it| it.sealed.is_some());
-        for number in Vec::from_iter(with_value.map(|it| it.number)) {
-            let read_by = self.people_who_read(&identity, name, |read| read == number);
-            let released = Some(ReleasedValue { identity: identity.clone(), read_by });
+        for (number, is_adopted) in Vec::from_iter(with_value.map(|it| (it.number, it.is_adopted()))) {
             let subject = LeakSubject::Version(name.clone(), number);
-            let fingerprints = self.version_fingerprints(name, number);
-            self.features.leaks.fingerprints.update(&subject, |row| row.released = released);
-            self.index.features.add_released_value(&subject, &fingerprints);
+            let Some(row) = self.fingerprints().get(&subject).cloned() else { continue };
+            let read_by = self.people_who_read(&credential.identity, name, |read| read == number);
+            let owners = if is_adopted || self.has_unrotated_user(&credential) {
+                self.former_and_present_owner(&credential).collect()
+            } else {
+                BTreeSet::new()
+            };
+            let released = Some(ReleasedValue { identity: credential.identity.clone(), read_by, owners });
+            self.write_fingerprints(subject, SubjectFingerprints { released, ..row });
         }
     }
 
-    /// People who have read a released credential still know its value when it is adopted again, under any name.
+    /// People who have read a released credential still know its value when it is adopted again, under any name. As
+    /// when an identity changes hands, its owners count only if they have left by then.
     pub(crate) fn inherit_reads(&mut self, put: &PutCredential) {
         if self.level() < Level::FIFTH {
             return;
@@ -87,9 +92,10 @@ impl State {
             .any(|it| it.number < adopt.version && it.is_adopted() && may_have_same_value(it.number));
         // Only the identity knows the readers of a value that has no fingerprint, or was released below level 6.
         let mut people = self.people_who_read(&put.identity, &put.name, may_have_same_value);
-        let subjects = adopted.iter().flat_map(|it| self.index.features.released_with(*it));
-        let released = subjects.filter_map(|subject| self.released_value(subject));
-        people.extend(released.flat_map(|it| &it.read_by).cloned());
+        for fingerprint in &adopted {
+            let owners = self.index.features.owners_of_released(*fingerprint).filter(|it| self.has_left(it));
+            people.extend(self.index.features.readers_of_released(*fingerprint).chain(owners).cloned());
+        }
         let activity = self.identity_activities().get(&put.identity);
         if !is_original && activity.is_some_and(|it| it.former_owners.contains_key(&put.name)) {
             self.update_activity(&put.identity, |it| drop(it.former_owners.remove(&put.name)));

@@ -75,9 +75,11 @@ pub(crate) struct SubjectFingerprints {
 /// What was known about a value when its credential was released. It outlives the credential and the identity.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReleasedValue {
-    identity: IdentityName,
+    pub(crate) identity: IdentityName,
     /// The people who have read or supplied it.
-    read_by: BTreeSet<String>,
+    pub(crate) read_by: BTreeSet<String>,
+    /// The owners who know its login from before Revolve managed it.
+    pub(crate) owners: BTreeSet<String>,
 }
 
 impl Row for SubjectFingerprints {

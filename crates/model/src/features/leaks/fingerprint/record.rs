@@ -91,13 +91,19 @@ impl State {
             }
         }
         let values = values.split_off(values.len().saturating_sub(caps::MAX_FINGERPRINTS));
-        self.index.features.remove_fingerprints(subject, known);
-        self.index.features.add_fingerprints(subject, &values);
-        self.features
-            .leaks
-            .fingerprints
-            .put(subject.clone(), SubjectFingerprints { values, is_unproven: false, released: None });
+        self.write_fingerprints(
+            subject.clone(),
+            SubjectFingerprints { values, is_unproven: false, released: None },
+        );
         true
+    }
+
+    pub(super) fn write_fingerprints(&mut self, subject: LeakSubject, row: SubjectFingerprints) {
+        if let Some(old) = self.features.leaks.fingerprints.get(&subject) {
+            self.index.features.remove_fingerprints(&subject, old);
+        }
+        self.index.features.add_fingerprints(&subject, &row);
+        self.features.leaks.fingerprints.put(subject, row);
     }
 
     /// Keeps the fact that a grant's login may still work, before the grant is pruned with its evidence.
@@ -129,7 +135,7 @@ impl State {
             && !self.has_subject_row(&subject)
             && let Some(row) = self.features.leaks.fingerprints.remove(&subject)
         {
-            self.index.features.remove_fingerprints(&subject, &row.values);
+            self.index.features.remove_fingerprints(&subject, &row);
         }
     }
 }
