@@ -358,7 +358,7 @@ fn a_hold_outlives_a_release_and_its_event() {
                 machine.ok(ReleaseCredential { name: name("orders-db"), reason: "moved".into() });
             }
             let found = machine.state.find_ended_values([Some(&value(7))]);
-            assert_eq!(found, [Some(EndedValue::Revoked("orders-db@1".into()))], "{subject}, {is_released}");
+            assert_eq!(found, [Some(EndedValue::Held("orders-db@1".into(), id))], "{subject}, {is_released}");
             machine.ok(LiftRevocation { id, reason: "false alarm".into() });
             assert_eq!(
                 machine.state.find_ended_values([Some(&value(7))]),

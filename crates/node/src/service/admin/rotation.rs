@@ -99,7 +99,7 @@ pub(super) async fn confirm_rotation(
         let value = keys
             .seal(&state, &secret, &associated_data)
             .map_err(|error| CallError::Keys(error.to_string()))?;
-        if let Some(EndedValue::Revoked(name) | EndedValue::Retired(name)) =
+        if let Some(EndedValue::Revoked(name) | EndedValue::Held(name, _) | EndedValue::Retired(name)) =
             state.find_ended_values([Some(&value)]).remove(0)
         {
             let message =

@@ -7,7 +7,7 @@ use crate::{
     State,
     feed::event::{EventSubject, Revocation, RevocationSubject},
     level::Level,
-    name::{CredentialName, IdentityName},
+    name::{CredentialName, IdentityName, RevocationId},
     resource::credential::{PutCredential, Version},
     sealed::Ciphertext,
 };
@@ -15,8 +15,10 @@ use crate::{
 /// How a value was ended, with the name of the version or grant that it belonged to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EndedValue {
-    /// A revocation or a hold declared it invalid.
+    /// A final revocation declared it invalid.
     Revoked(String),
+    /// It is invalid until this hold is lifted.
+    Held(String, RevocationId),
     /// A rotation replaced it, its grant has ended, or the record of its end is pruned.
     Retired(String),
 }
@@ -132,10 +134,11 @@ impl State {
         let Some(version) = self.versions().get(&(credential.clone(), number)) else {
             return Some(EndedValue::Retired(name()));
         };
-        if version.revoked_revision.is_some_and(|at| revocations.contains(&at))
-            || self.active_holds().any(|hold| self.has_held(hold, version))
-        {
+        if version.revoked_revision.is_some_and(|at| revocations.contains(&at)) {
             return Some(EndedValue::Revoked(name()));
+        }
+        if let Some(hold) = self.active_holds().find(|hold| self.has_held(hold, version)) {
+            return Some(EndedValue::Held(name(), hold.id));
         }
         (version.revoked_revision.is_some() || version.refused.is_some()).then(|| EndedValue::Retired(name()))
     }

@@ -38,6 +38,16 @@ pub(super) fn check_not_revoked(
             Some(EndedValue::Revoked(name)) => {
                 Err(ended_value_error(call, change, &format!("`{name}`, which was revoked")))
             }
+            Some(EndedValue::Held(name, hold)) => {
+                call.record_object(change.kind.as_str(), &change.name);
+                let message = format!(
+                    "{}: the password or key to adopt is the value of `{name}`, which is on hold: if it is safe to \
+                     use, first run `revolve revocation lift {hold} --reason REASON`; otherwise change it at the \
+                     target and in the application",
+                    change.position
+                );
+                Err(CallError::refused(Code::InvalidRequest, message))
+            }
             Some(EndedValue::Retired(name)) => Ok(Some(name)),
             None => Ok(None),
         });

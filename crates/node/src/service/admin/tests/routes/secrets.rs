@@ -81,16 +81,19 @@ async fn only_an_admins_confirmation_shortens_the_lifetime_of_issued_tokens() {
 
 #[tokio::test]
 async fn a_revoked_value_cannot_be_adopted_under_any_name_but_a_released_one_can() {
-    for code in ["cessation-of-operation", "hold"] {
+    for (code, expected) in [
+        ("cessation-of-operation", "`tokens@1`, which was revoked"),
+        (
+            "hold",
+            "`tokens@1`, which is on hold: if it is safe to use, first run `revolve revocation lift rev-",
+        ),
+    ] {
         let estate = Estate::start().await;
         estate.release("admin", "sessions").await.unwrap();
         estate.apply("admin", adopted(ring("tokens", "keys"), SESSION_KEY)).await.unwrap();
         revoke(&estate, "tokens", code).await;
         let value = format!("{SESSION_KEY}\r\n");
-        assert_refused(
-            estate.apply("admin", adopted(ring("other", "keys"), &value)).await,
-            "`tokens@1`, which was revoked",
-        );
+        assert_refused(estate.apply("admin", adopted(ring("other", "keys"), &value)).await, expected);
     }
 }
 
