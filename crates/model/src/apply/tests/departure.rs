@@ -140,12 +140,14 @@ fn a_departure_respects_a_paused_schedule_and_raises_findings() {
     machine.ok_by("ada", IssueToken { principal: "ci".into(), ..token("ci", Role::Operator) });
     machine.ok(PauseSchedule { name: name("nightly"), reason: "the sale".into(), until: None });
     leave(&mut machine, "ada");
-    assert!(
-        findings_of(&machine, Kind::SecretExposed)[0]
-            .text
-            .ends_with("No rotation is replacing it, so revoke it.")
-    );
+    assert_eq!(findings_of(&machine, Kind::SecretExposed)[0].next_step, "revolve schedule resume nightly");
     assert!(findings_of(&machine, Kind::PersonLeft)[0].text.ends_with("which still work: ci."));
+
+    // Resuming the schedule would start no rotation during a hold.
+    let subject = crate::feed::event::RevocationSubject::Credential(name("orders-db"));
+    machine.ok(super::machine::revoke(subject, crate::feed::event::ReasonCode::Hold));
+    let text = findings_of(&machine, Kind::SecretExposed).remove(0).text;
+    assert!(text.ends_with("No rotation is replacing it, so revoke it."), "{text}");
 }
 
 #[test]

@@ -22,7 +22,7 @@ use crate::{
     features::people::{directory::is_same_name, leaver::DepartedPerson},
     finding::Kind,
     level::Level,
-    name::{CredentialName, IdentityName, TokenName},
+    name::{CredentialName, IdentityName, ScheduleName, TokenName},
     note::{Note, note},
     outcome::{CommandEffect, CommandOutcome},
     process::{
@@ -447,9 +447,21 @@ impl State {
     }
 
     pub(super) fn is_departure_rotation_blocked(&self, credential: &Credential) -> bool {
+        self.schedule_of(&credential.name).is_some_and(|schedule| schedule.paused.is_some())
+            || self.is_blocked_apart_from_pause(credential)
+    }
+
+    /// The paused schedule of an exposed credential, if resuming it is enough for a rotation to follow.
+    pub(super) fn schedule_to_resume(&self, credential: &Credential) -> Option<&ScheduleName> {
+        if self.level() < Level::SIXTH || self.is_blocked_apart_from_pause(credential) {
+            return None;
+        }
+        self.schedule_of(&credential.name).filter(|it| it.paused.is_some()).map(|it| &it.name)
+    }
+
+    fn is_blocked_apart_from_pause(&self, credential: &Credential) -> bool {
         let name = &credential.name;
-        self.schedule_of(name).is_some_and(|schedule| schedule.paused.is_some())
-            || credential.unrotated.as_ref().is_some_and(|exception| exception.ends > self.now())
+        credential.unrotated.as_ref().is_some_and(|exception| exception.ends > self.now())
             || self.is_held(name, self.next_version(name))
             || self.is_withdrawn(name)
             || self.is_observing()

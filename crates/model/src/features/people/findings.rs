@@ -46,10 +46,16 @@ impl<'a> FindingSearch<'a> {
                 ),
                 format!("revolve rotation get {id}"),
             ),
-            Some((_, true, false)) | None => (
-                "No rotation is replacing it, so revoke it.".to_owned(),
-                format!("revolve revoke {name} --reason REASON"),
-            ),
+            Some((_, true, false)) | None => match self.state.schedule_to_resume(credential) {
+                Some(schedule) => (
+                    format!("Schedule `{schedule}` is paused, so resume it to replace the value."),
+                    format!("revolve schedule resume {schedule}"),
+                ),
+                None => (
+                    "No rotation is replacing it, so revoke it.".to_owned(),
+                    format!("revolve revoke {name} --reason REASON"),
+                ),
+            },
         };
         let text = format!("has left and knows a value of `{name}` that still works. {status}");
         let finding = secret_exposed(departure, format!("credential/{name}"), &text, next_step);
