@@ -139,7 +139,7 @@ pub async fn run(app: &App, verb: RevocationCommand) -> CommandResult {
             let revisions = client.lift_revocation(request).await?.revisions;
             app.output.print_summary(&RevocationResult { id: id.clone(), revisions })?;
             app.output.print_note(&format!("the hold {id} is lifted"));
-            holds::note_holds(app, &client, None).await;
+            holds::note_after_lift(app, &client, &id).await;
             Ok(ExitKind::Done)
         }
     }
