@@ -69,15 +69,16 @@ pub async fn run(context: ReconcileContext, shutdown: CancellationToken) {
     }
 }
 
-/// Sleeps for `remaining`, but wakes early when applications wait for the next checks: after a restore was confirmed, or
-/// while a failed test halts their rollout.
+/// Sleeps for `remaining`, but wakes early when applications wait for the next checks: after a restore was confirmed,
+/// while a failed test halts their rollout, or while a store may hand out a revoked value.
 async fn sleep_unless_awaited(context: &ReconcileContext, was_observing: bool, mut remaining: Duration) {
     let step = if was_observing { MIN_PAUSE } else { POLL_INTERVAL };
     while remaining > step {
         context.runtime.sleep(step).await;
         remaining -= step;
-        let state = context.consensus.local();
-        if (was_observing && !state.is_observing()) || state.has_new_login_to_retest(context.runtime.now()) {
+        let (state, now) = (context.consensus.local(), context.runtime.now());
+        let is_confirmed = was_observing && !state.is_observing();
+        if is_confirmed || state.has_new_login_to_retest(now) || state.has_urgent_store_check(now) {
             return;
         }
     }

@@ -8,6 +8,7 @@ use crate::{
     apply::{Apply, check, truncate_str},
     caps,
     evidence::KeyRights,
+    feed::event::{EventKind, EventSubject},
     ledger::{LastBackup, LoginCheck},
     level::Level,
     name::CredentialName,
@@ -16,8 +17,11 @@ use crate::{
     refusal::Code,
     resource::credential::{Credential, FirstServers, KeyTimes, Version, VersionState},
     stored,
-    time::Time,
+    time::{Span, Time},
 };
+
+/// If a revocation takes longer than this, its check of the stores waits for the next regular pass.
+const RECENT_REVOCATION: Span = Span::minutes(10);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordBackupStarted {
@@ -266,9 +270,7 @@ impl State {
                 && last_check.map(|it| it.at).max(version.verified).is_some_and(is_time)
                 && (self.is_current_refused(credential) || self.must_retest_during_overlap(rotation));
         }
-        let last_tested = last_check.map(|it| it.at).max(version.verified);
-        // An urgent rotation did not wait for the stores, so they may still hand out the old value.
-        if self.ended_without_store_check(&version.credential) > last_tested {
+        if self.has_unchecked_stores(version) {
             return true;
         }
         let must_read_servers_from_store = self.lacks_first_servers(credential);
@@ -284,6 +286,28 @@ impl State {
             None => version.verified.map(|at| at.plus(caps::LOGIN_CHECK_INTERVAL)),
         };
         due.is_none_or(|due| due <= now)
+    }
+
+    /// Whether a check is due because a value has just been revoked that a store may still hand out. This looks only at the
+    /// newest events, so that it can be polled.
+    #[must_use]
+    pub fn has_urgent_store_check(&self, now: Time) -> bool {
+        let recent = self.events().values().rev().take_while(|it| now.since(it.at) < RECENT_REVOCATION);
+        let revocations = recent.filter(|it| it.kind == EventKind::CredentialRevoked);
+        let mut current_versions = revocations.filter_map(|event| {
+            let EventSubject::Version { credential, .. } = &event.about else { return None };
+            self.versions().get(&(credential.clone(), self.credentials().get(credential)?.current?))
+        });
+        !self.is_observing()
+            && current_versions.any(|it| self.has_unchecked_stores(it) && self.is_periodic_check_due(it, now))
+    }
+
+    /// An urgent rotation does not wait for the stores, so they may still hand out the value that it has ended.
+    fn has_unchecked_stores(&self, current: &Version) -> bool {
+        self.ended_without_store_check(&current.credential).is_some_and(|ended| {
+            let last_check = self.login_checks().get(&(current.credential.clone(), current.number));
+            last_check.map(|it| it.at).max(current.verified) < Some(ended)
+        })
     }
 
     /// The checks of active versions whose last test login failed.

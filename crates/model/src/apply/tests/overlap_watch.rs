@@ -315,9 +315,26 @@ fn a_revocation_waits_for_no_reader_and_an_abort_protects_those_of_the_new_versi
         assert_eq!(machine.run(id), [Step::Retire, Step::Sever, Step::ProveRefused]);
         let is_store_check_due = machine.state.versions_due_for_login_check(None, machine.now).count() == 1;
         assert_eq!(is_store_check_due, !is_abort);
+        assert_eq!(machine.state.has_urgent_store_check(machine.now), !is_abort);
         let write = machine.state.unchecked_store_write(&machine.credential());
         assert_eq!(write.is_some_and(|time| time.plus(OVERLAP) < machine.now), !is_abort);
     }
+}
+
+#[test]
+fn the_stores_are_checked_at_once_after_an_aborted_version_is_revoked() {
+    let (mut machine, id) = in_overlap(Level::NEWEST, OverlapEndAction::Hold, false);
+    machine.ok(AbortRotation { id, reason: "a test".into() });
+    machine.perform(id, &[Step::Rollback]);
+    machine.wait(Span::minutes(1));
+    machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 2), ReasonCode::Superseded));
+    assert!(!machine.state.has_urgent_store_check(machine.now), "a check would skip the stores");
+    machine.run(id);
+    assert!(machine.state.has_urgent_store_check(machine.now));
+    let mut check = check_of_second_version(Liveness::Live);
+    check.login_checks[0].version = 1;
+    machine.ok_by("system", check);
+    assert!(!machine.state.has_urgent_store_check(machine.now));
 }
 
 #[test]
