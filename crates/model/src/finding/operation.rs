@@ -4,7 +4,7 @@ use super::{
     Finding, Kind, Severity,
     alert::first_attempt_in,
     derive::{FindingSearch, describe_event},
-    sanitize_line,
+    sanitize_line, sanitize_line_up_to,
     wording::{count_of, describe_grant, describe_stage, quote},
 };
 use crate::{
@@ -254,10 +254,14 @@ impl<'a> FindingSearch<'a> {
         failing.filter_map(move |rotation| {
             let (id, retry, owner) =
                 (rotation.id, &rotation.progress.retry, self.selected_owner_of(&rotation.credential)?);
-            let reason = retry.last_failure.as_ref().map_or_else(
-                || "no response".to_owned(),
-                |failure| sanitize_line(&failure.message.describe()),
-            );
+            let reason = match &retry.last_failure {
+                // The message of a check gives its advice first and the cause last, so it is not shortened.
+                Some(failure) if failure.kept.is_some() => {
+                    sanitize_line_up_to(&failure.message.describe(), caps::TEXT_BYTES)
+                }
+                Some(failure) => sanitize_line(&failure.message.describe()),
+                None => "no response".to_owned(),
+            };
             let times = if retry.count == 1 { "once".to_owned() } else { format!("{} times", retry.count) };
             let text = format!(
                 "The rotation of `{}` has failed {times} while {}. Revolve keeps trying, so you \

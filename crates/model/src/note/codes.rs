@@ -388,4 +388,5 @@ note_codes! {
     FailureRecurs "the old login is kept, because consumer `{consumer}` keeps failing after it has started with the new \
         version: {detail}",
     RollbackForced "rollback requested again, so it continues without comparing rights: {reason}",
+    AbortedVersionInUse "overlap over while the aborted version is in use ({users})",
 }

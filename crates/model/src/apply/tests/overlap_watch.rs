@@ -431,6 +431,27 @@ fn an_old_value_that_is_kept_on_purpose_is_not_reported_as_one_to_disable() {
 }
 
 #[test]
+fn a_waiting_rollback_is_reported_with_its_whole_cause() {
+    let (mut machine, id) = in_overlap(Level::SIXTH, OverlapEndAction::Hold, false);
+    machine.ok(AbortRotation { id, reason: "a test".into() });
+    let message = format!("{}(`orders` is missing)", "advice ".repeat(50));
+    let failure = StepFailure::new(FailureClass::Permanent, message.clone());
+    let failure = StepFailure { kept: Some(KeepReason::OtherRights), ..failure };
+    machine.attempt(Job::Rotation(id), Step::Rollback, StepOutcome::Failed { failure, retry_after: Span(0) });
+    assert!(findings(&machine, Kind::RotationFailing).contains(&message));
+}
+
+#[test]
+fn the_history_names_the_aborted_version_that_outlasts_its_overlap() {
+    let (mut machine, id) = in_overlap(Level::SIXTH, OverlapEndAction::Retire, false);
+    machine.ok(AbortRotation { id, reason: "a test".into() });
+    machine.perform(id, &[Step::Rollback]);
+    watch_for(&mut machine, id, Span(2 * OVERLAP.0), &in_use());
+    let note = machine.rotation(id).history.last().unwrap().note.describe();
+    assert!(note.contains("the aborted version is in use (shop-web)"), "{note}");
+}
+
+#[test]
 fn the_failure_of_a_store_is_not_attributed_to_the_target() {
     for (is_at_store, place, group) in
         [(true, " at store `kv`", "store/kv/"), (false, ": retryable", "target/")]

@@ -261,7 +261,7 @@ impl State {
             (true, _, _) if is_timed && !is_use_seen => (RotationEvent::Drained, note!(OverlapOver)),
             (true, _, _) if !is_used => (RotationEvent::Drained, self.all_acknowledged_note(rotation)),
             (false, false, _) => return self.continue_overlap(id),
-            (_, _, action) => end_of_overlap(rotation, action, &missing),
+            (_, _, action) => end_of_overlap(rotation, action, &missing, self.level()),
         };
         let note = self.add_unknown_replicas(rotation, note);
         let (rotation, before) = (rotation.clone(), self.content_digest());
@@ -559,6 +559,7 @@ fn end_of_overlap(
     rotation: &Rotation,
     action: OverlapEndAction,
     missing: &[String],
+    level: Level,
 ) -> (RotationEvent, Note) {
     let (event, verdict) = match action {
         OverlapEndAction::Retire => (RotationEvent::Drained, note!(RetiredByPolicy)),
@@ -570,6 +571,7 @@ fn end_of_overlap(
     };
     let reason = match (missing.is_empty(), rotation.used_by.as_str()) {
         (true, "") => note!(NewVersionUnseen),
+        (true, users) if rotation.is_reverted() && level >= Level::SIXTH => note!(AbortedVersionInUse, users),
         (true, users) => note!(OldVersionInUse, users),
         (false, _) => note!(AcknowledgementsMissing, missing.join(", ")),
     };
