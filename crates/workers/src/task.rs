@@ -244,6 +244,11 @@ pub enum InstallProgress {
 }
 
 impl RotationContext {
+    /// What messages call the version that an overlap ends, and the one that stays.
+    pub(crate) const fn version_labels(&self) -> (&'static str, &'static str) {
+        if self.is_reverting { ("aborted", "restored") } else { ("old", "new") }
+    }
+
     /// The secrets to redact from messages.
     pub(crate) fn secrets(&self) -> Vec<Material> {
         let versions =

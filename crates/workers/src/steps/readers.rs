@@ -127,7 +127,8 @@ pub(super) async fn confirm_stores(
             .map(|change| UnfinishedStep::StoreRepaired { repairs: format!("the problem was in {change}") })
     } else {
         let problems = [changes, faults].concat().join("; ");
-        let fault = Fault::retryable(format!("the old value is kept for the readers of {problems}"));
+        let (ending, _) = rotation.version_labels();
+        let fault = Fault::retryable(format!("the {ending} value is kept for the readers of {problems}"));
         return Err(Fault { is_at_store: true, ..fault });
     };
     Ok(unfinished.map(StepOutcome::Unfinished))

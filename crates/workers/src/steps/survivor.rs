@@ -29,6 +29,7 @@ pub(super) async fn confirm(
         return None;
     }
     let (old, new, name) = (rotation.retiring.last()?, rotation.survivor.as_ref()?, &rotation.credential);
+    let (ending, staying) = rotation.version_labels();
     let reason = match find_refusal(&new.login, provider).await {
         Ok(refusal) => refusal?,
         Err(_) if task.step != Step::Retire => return None,
@@ -38,8 +39,8 @@ pub(super) async fn confirm(
         }
         Err(fault) => {
             let message = format!(
-                "the old login is kept, because the test of the new one is inconclusive ({fault}): fix the cause, \
-                 or end the old one with `revolve revoke {name}@{} --reason-code superseded`",
+                "the {ending} login is kept, because the test of the {staying} one is inconclusive ({fault}): fix the cause, \
+                 or end the {ending} one with `revolve revoke {name}@{} --reason-code superseded`",
                 old.number
             );
             return Some(keep_old_value(task, tools, Fault { message, ..fault }, KeepReason::Unconfirmed));
@@ -50,7 +51,8 @@ pub(super) async fn confirm(
         return None;
     }
     let message = format!(
-        "the old login is kept, because the new one is refused: to replace it, run `revolve revoke {name}@{}` ({reason})",
+        "the {ending} login is kept, because the {staying} one is refused: to replace it, run \
+         `revolve revoke {name}@{}` ({reason})",
         new.number
     );
     let failure = StepFailure::new(FailureClass::RejectedByTarget, message);

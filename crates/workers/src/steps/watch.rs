@@ -66,7 +66,8 @@ pub(super) async fn watch(
 fn wait_for_late_use_reports(rotation: &RotationContext, rules: KeyRules) -> Option<StepOutcome> {
     // The extra tenth covers the pause between two uses.
     let delay = Span(rules.last_use_delay.0 + rules.last_use_delay.0 / 10);
-    wait_for_delay(rotation, delay, "report use of the old value")
+    let (ending, _) = rotation.version_labels();
+    wait_for_delay(rotation, delay, &format!("report use of the {ending} value"))
 }
 
 /// Looks for sessions of the new version. Returns `None` if the target cannot distinguish them from others. With
@@ -157,23 +158,24 @@ pub(super) async fn find_old_use(
             LoginActivity::Active(client) => users.push(format!("`{name}`: {client}")),
         }
     }
+    let (ending, _) = rotation.version_labels();
     if users.is_empty()
         && let Some(fault) = outage
     {
         return Ok(done(format!(
-            "the servers that respond show no use of the old version; not checked: {fault}"
+            "the servers that respond show no use of the {ending} version; not checked: {fault}"
         )));
     }
     Ok(match (users.is_empty(), is_reported, rotation.last_used) {
         (false, _, _) => {
             StepOutcome::InUse { by: users.join("; "), retry_after: caps::WATCH_INTERVAL, new_use: None }
         }
-        (true, _, Some(last_used)) => done(format!("the old version has been idle since {last_used}")),
-        (true, true, None) => done("the target shows no further use of the old version"),
-        (true, false, None) if rotation.proof.stores.is_some() => done(
-            "the target does not report who uses the old version, so it is unknown whether all readers of the stores have switched",
-        ),
-        (true, false, None) => done("the target does not report who uses the old version"),
+        (true, _, Some(last_used)) => done(format!("the {ending} version has been idle since {last_used}")),
+        (true, true, None) => done(format!("the target shows no further use of the {ending} version")),
+        (true, false, None) if rotation.proof.stores.is_some() => done(format!(
+            "the target does not report who uses the {ending} version, so it is unknown whether all readers of the stores have switched"
+        )),
+        (true, false, None) => done(format!("the target does not report who uses the {ending} version")),
     })
 }
 

@@ -1,4 +1,4 @@
-//! What steps report when a store cannot be read, or a target rejects a password.
+//! What steps report when a store cannot be read, a target rejects a password, or a rotation is aborted.
 
 use std::{collections::BTreeMap, future::pending, sync::Arc};
 
@@ -18,10 +18,10 @@ use secrecy::SecretString;
 use workers::{
     RealTools, StepTools,
     placement::{SecretOwnership, StorePlacement},
-    task::{OpenedVersion, StepSubject},
+    task::{OpenedVersion, RotationContext, StepSubject},
 };
 
-use super::{Fixture, TIMEOUT, rotation, task};
+use super::{Fixture, TIMEOUT, expect_done, rotation, task};
 
 #[tokio::test]
 async fn an_urgent_publication_succeeds_and_names_what_it_could_not_read() {
@@ -43,6 +43,34 @@ async fn a_rejected_password_comes_with_the_way_to_get_another() {
     for (is_replacement, advice) in [(false, "abort the rotation"), (true, "version demo-app@2")] {
         let outcome = perform(Step::Install, &[], is_replacement).await;
         assert!(outcome.contains("too short") && outcome.contains(advice), "{outcome}");
+    }
+}
+
+#[tokio::test]
+async fn the_overlap_of_an_abort_does_not_call_the_aborted_version_old() {
+    let fixture = Fixture::new().await;
+    for (is_reverting, label) in [(false, "the old version"), (true, "the aborted version")] {
+        let watch = RotationContext { is_reverting, ..rotation(None, None) };
+        let outcome = fixture.perform(Step::Watch, &watch).await;
+        assert!(expect_done(&outcome).contains(label), "{outcome}");
+    }
+}
+
+#[tokio::test]
+async fn a_rollback_says_that_it_has_not_compared_rights_that_the_target_hides() {
+    let fixture = Fixture::new().await;
+    let first = fixture.rotate_to(None, 1).await;
+    let second = fixture.rotate_to(Some(&first), 2).await;
+    // Values of this kind have their own rights, which the demo service does not show.
+    let params = [("url".to_owned(), format!("http://{}", fixture.service.address()))].into();
+    let target = Target { provider: "consul-acl-token".into(), params, ..fixture.target.clone() };
+    for must_compare in [true, false] {
+        let mut rollback = RotationContext { is_reverting: true, ..rotation(Some(&second), Some(&first)) };
+        rollback.proof.must_match_new_version = must_compare;
+        let task = task(&target, &fixture.key, Step::Rollback, StepSubject::Rotation(rollback));
+        let outcome =
+            workers::perform_step(task, Arc::new(FixedTarget(fixture.target.clone())), TIMEOUT).await;
+        assert_eq!(expect_done(&outcome).contains("rights not compared"), must_compare, "{outcome}");
     }
 }
 
@@ -133,6 +161,36 @@ impl StepTools for FailingService {
 
     async fn store(&self, _: &StorePlacement) -> Result<Box<dyn Store>, Fault> {
         Ok(Box::new(Self))
+    }
+
+    fn generate_password(&self, policy: &SecretPolicy) -> Password {
+        Password::generate(policy)
+    }
+
+    fn random_suffix(&self) -> String {
+        String::new()
+    }
+
+    fn random_fraction(&self) -> f64 {
+        0.5
+    }
+}
+
+/// Connects to this target, whichever one a task names.
+struct FixedTarget(Target);
+
+#[async_trait]
+impl StepTools for FixedTarget {
+    fn provider(&self, _: &Target, access: Option<&Material>) -> Result<Box<dyn Provider>, Fault> {
+        RealTools::default().provider(&self.0, access)
+    }
+
+    fn capabilities(&self, _: &Target) -> Result<Capabilities, Fault> {
+        RealTools::default().capabilities(&self.0)
+    }
+
+    async fn store(&self, _: &StorePlacement) -> Result<Box<dyn Store>, Fault> {
+        Err(Fault::permanent("there are no stores"))
     }
 
     fn generate_password(&self, policy: &SecretPolicy) -> Password {
