@@ -357,6 +357,14 @@ impl State {
         }
     }
 
+    /// A restore forgets which repairs were due, and records no new ones until it is confirmed.
+    pub(super) fn request_all_store_repairs(&mut self) {
+        let with_stores = self.credentials().values().filter(|it| !it.stores.is_empty());
+        for name in Vec::from_iter(with_stores.map(|it| it.name.clone())) {
+            self.request_store_repair(&name);
+        }
+    }
+
     fn record_key_times(&mut self, key: &(CredentialName, u32), reported: KeyTimes) {
         let Some(version) = self.versions().get(key) else { return };
         let tested_at = self

@@ -213,6 +213,7 @@ impl Apply for ConfirmRestore {
         } else {
             state.record_possibly_lost_users();
             state.retest_interrupted_candidates();
+            state.request_all_store_repairs();
             if state.may_lack_replacements() {
                 state.require_snapshots_for_lost_events();
             }

@@ -283,6 +283,34 @@ fn a_store_problem_that_a_person_has_found_is_due_for_repair_at_once() {
 }
 
 #[test]
+fn a_store_that_is_added_during_an_unconfirmed_restore_is_due_for_repair_after_it() {
+    use crate::{
+        command::{ConfirmRestore, PutCredential, PutStore},
+        resource::credential::SecretPlacement,
+    };
+    for is_added in [false, true] {
+        let mut machine = rotated_once();
+        let backup = super::workers::backup(&mut machine);
+        machine.state = super::workers::restored(backup, &mut machine);
+        if is_added {
+            machine.ok(PutStore {
+                name: name("files"),
+                kind: "file".into(),
+                params: [].into(),
+                access: None,
+            });
+            let stores = vec![SecretPlacement { store: name("files"), path: "db".into(), keys: [].into() }];
+            machine.ok(PutCredential {
+                stores,
+                ..super::machine::credential("orders-db", machine.credential().strategy)
+            });
+        }
+        machine.ok(ConfirmRestore { reason: "checked".into() });
+        assert_eq!(due_checks(&machine, Span(0)), usize::from(is_added));
+    }
+}
+
+#[test]
 fn an_aborted_value_is_tested_until_its_refusal_is_final() {
     let mut machine = at_newest_level(Machine::with_credential(overlapping()));
     let id = machine.trigger();

@@ -6,7 +6,7 @@ use super::{
     Machine,
     key_expiry::finding_texts,
     machine::{
-        adopt, consumer, credential, failed, identity, overlapping, revoke, schedule, target, unknown,
+        adopt, begin, consumer, credential, failed, identity, overlapping, revoke, schedule, target, unknown,
     },
     name, workers,
 };
@@ -474,7 +474,11 @@ fn a_postponed_reissue_starts_when_its_obstacle_is_gone() {
             },
         ),
     ];
-    for (case, obstruct, clear) in obstacles {
+    // An abort cannot end during an unconfirmed restore.
+    let during_restore = obstacles.into_iter().filter(|it| it.0 != "abort").map(|it| (it, true));
+    for ((case, obstruct, clear), is_restored) in
+        obstacles.into_iter().map(|it| (it, false)).chain(during_restore)
+    {
         let mut machine = with_certificate();
         machine.ok(schedule("web", "web"));
         obstruct(&mut machine);
@@ -482,8 +486,16 @@ fn a_postponed_reissue_starts_when_its_obstacle_is_gone() {
         let id = machine.trigger();
         machine.run(id);
         assert_eq!(rotation(&machine), earlier, "{case}");
+        if is_restored {
+            let backup = workers::backup(&mut machine);
+            machine.state = workers::restored(backup, &mut machine);
+        }
         clear(&mut machine);
         let reissue = rotation(&machine).expect(case);
+        if is_restored {
+            machine.refused(Code::Observing, begin(Job::Rotation(reissue), Step::Prepare));
+            machine.ok(ConfirmRestore { reason: "checked".into() });
+        }
         assert_eq!(machine.stage(reissue), Stage::Prepare, "{case}");
         machine.ok(abort(reissue));
         assert_eq!(rotation(&machine), None, "a later abort stands: {case}");

@@ -51,9 +51,9 @@ impl State {
     }
 
     /// Starts the reissue that a pause, a hold or the lack of a schedule has postponed. An open rotation keeps its overlap,
-    /// and does this when it settles.
+    /// and does this when it settles. During an unconfirmed restore, the steps of the reissue wait for the confirmation.
     pub(crate) fn start_postponed_reissue(&mut self, name: &CredentialName) {
-        if self.level() >= Level::SIXTH && !self.is_observing() && self.open_rotation_of(name).is_none() {
+        if self.level() >= Level::SIXTH && self.open_rotation_of(name).is_none() {
             self.reissue_if_outdated(name);
         }
     }
