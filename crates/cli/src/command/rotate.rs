@@ -319,11 +319,14 @@ async fn is_overlap_long(client: &Client, rotation: &v1::Rotation) -> Result<boo
             }
             schedule.policy.as_ref().map(|policy| policy.overlap_min_ms)
         });
-    Ok(!has_required_consumer
-        || waits_for_store_readers(rotation)
+    Ok(!has_required_consumer || has_long_wait(rotation) || overlap_min_ms.is_some_and(|min| min > WATCH_MS))
+}
+
+/// Whether the rotation waits for applications whose switch no acknowledgement can confirm.
+fn has_long_wait(rotation: &v1::Rotation) -> bool {
+    waits_for_store_readers(rotation)
         || rotation.waits.iter().any(|wait| wait.code == WaitCode::FullOverlap.as_str())
         || !rotation.used_by.is_empty()
-        || overlap_min_ms.is_some_and(|min| min > WATCH_MS))
 }
 
 /// Describes a step with its result, unless the result only repeats the step.

@@ -1,5 +1,6 @@
 use super::{
-    ExitKind, TestResult, UNSEEN_CLIENTS, advise_on_refusal, describe_fixed_passwords, describe_outcome, v1,
+    ExitKind, Rotation, TestResult, UNSEEN_CLIENTS, WaitCode, advise_on_refusal, describe_fixed_passwords,
+    describe_outcome, has_long_wait, is_reported_separately, list_waits, v1,
 };
 
 #[test]
@@ -13,6 +14,23 @@ fn a_refusal_advises_on_what_the_open_rotation_waits_for() {
     assert_eq!(advice(&held).unwrap(), "rot-3 is waiting for the hold to be lifted");
     assert!(advise_on_refusal("in_use", None).unwrap().contains("the hold"));
     assert_eq!(advise_on_refusal("identity_locked", Some(&held)), None);
+}
+
+#[test]
+fn the_command_returns_when_only_a_late_consumer_keeps_the_overlap_open() {
+    let in_overlap = |code: WaitCode| v1::Rotation {
+        stage: "drain".into(),
+        drain_until_ms: 1,
+        waits: vec![v1::RotationWait { code: code.as_str().into(), ..Default::default() }],
+        ..Default::default()
+    };
+    assert!(!has_long_wait(&in_overlap(WaitCode::MinimumOverlap)));
+    // The wait for a late consumer has neither `names` nor `instances`.
+    let rotation = in_overlap(WaitCode::FullOverlap);
+    assert_eq!(list_waits(&Rotation::from(&rotation), is_reported_separately), "");
+    assert!(has_long_wait(&rotation));
+    let (sentence, exit) = describe_outcome(&rotation, &v1::Credential::default());
+    assert!(sentence.contains("during the overlap") && matches!(exit, ExitKind::Done), "{sentence}");
 }
 
 #[test]
