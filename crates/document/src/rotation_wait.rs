@@ -13,6 +13,7 @@ use model::{
         attempt::Job,
         rotation::{Rotation, RotationStage},
     },
+    time::Time,
 };
 
 use crate::{
@@ -130,6 +131,8 @@ pub(crate) struct StateFacts<'a> {
     with_unnamed_replicas: Vec<String>,
     /// See [`State::late_consumers_of`].
     late_consumers: Vec<String>,
+    /// See [`State::removal_grace_of`].
+    removal_grace_until: Option<Time>,
 }
 
 impl<'a> StateFacts<'a> {
@@ -164,6 +167,7 @@ impl<'a> StateFacts<'a> {
                 Vec::new()
             },
             late_consumers: newcomers.iter().map(|consumer| consumer.name.to_string()).collect(),
+            removal_grace_until: state.removal_grace_of(rotation),
         }
     }
 }
@@ -230,6 +234,9 @@ fn overlap_wait(code: WaitCode, text: &str, facts: &StateFacts<'_>) -> v1::Rotat
     if !facts.late_consumers.is_empty() {
         let consumers = facts.late_consumers.join(", ");
         parts.push(format!("(joined during the overlap, and may still use the old login: {consumers})"));
+    }
+    if let Some(until) = facts.removal_grace_until {
+        parts.push(format!("(a removed consumer may be declared again until {until})"));
     }
     if !names.is_empty() {
         let consumers = names.join(", ");

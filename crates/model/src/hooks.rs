@@ -88,6 +88,8 @@ pub(crate) enum CoreEvent<'a> {
     StartLimitsChanged(Option<&'a CredentialName>),
     /// A consumer's new or changed row, which the hook writes.
     ConsumerDeclaredAgain(Box<Consumer>),
+    /// The consumer is about to be removed.
+    ConsumerRemoving(&'a ConsumerName),
     ConsumerRemoved(&'a ConsumerName),
     /// Subscriptions or the expected instances have changed.
     ConsumersChanged,
@@ -162,11 +164,8 @@ pub(crate) fn announce(state: &mut State, event: CoreEvent<'_>) {
         }
         CoreEvent::StartLimitsChanged(Some(credential)) => state.reevaluate_deferral(credential),
         CoreEvent::StartLimitsChanged(None) => state.reevaluate_deferrals(),
-        CoreEvent::ConsumerDeclaredAgain(consumer) => {
-            let rings = state.rings_with_changed_role(&consumer);
-            state.recount_instances(*consumer);
-            state.announce_rings(rings);
-        }
+        CoreEvent::ConsumerDeclaredAgain(consumer) => write_declared_consumer(state, *consumer),
+        CoreEvent::ConsumerRemoving(consumer) => state.start_removal_grace(consumer),
         CoreEvent::ConsumerRemoved(consumer) => {
             state.drop_instances_of(consumer);
             announce(state, CoreEvent::ConsumersChanged);
@@ -243,6 +242,12 @@ fn before_credential_released(state: &mut State, credential: &CredentialName) {
     state.remember_released_values(credential);
     state.close_overlap(credential, note!(ReleasedInOverlap));
     state.abandon_pending_retirements(credential);
+}
+
+fn write_declared_consumer(state: &mut State, consumer: Consumer) {
+    let rings = state.rings_with_changed_role(&consumer);
+    state.recount_instances(consumer);
+    state.announce_rings(rings);
 }
 
 fn after_version_published(state: &mut State, rotation: &Rotation, number: u32) {

@@ -209,6 +209,8 @@ async fn abort_in_both_phases(node: &SingleNode) {
                 .await;
         }
         node.run(&format!("revolve rotation abort {id} --reason test --yes"));
+        // The abort would wait two more minutes for a consumer that is still required when it is deleted.
+        node.run(&format!("revolve consumer register {role} --owner web --credential ca --optional"));
         node.run(&format!("revolve consumer delete {role} --yes"));
         wait_for_rotation(node, &id, "stage", "aborted").await;
         node.run_until_success("test $(cat *.ca | grep -c BEGIN) = 3").await;

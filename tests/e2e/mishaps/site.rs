@@ -188,7 +188,8 @@ impl<K: SecretKind> Site<K> {
 
     pub fn release(&self, stage: &str) {
         self.node.run(if ["distribute", "drain"].contains(&stage) {
-            "revolve consumer delete slow --yes"
+            // A rotation would wait two more minutes for a consumer that is still required when it is deleted.
+            "revolve consumer register slow --owner web --credential shop --optional && revolve consumer delete slow --yes"
         } else {
             "rm pause"
         });

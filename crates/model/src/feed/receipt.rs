@@ -451,7 +451,14 @@ impl State {
             .iter()
             .filter(|(_, name, target)| original.subscription.covers_credential(name, target));
         self.compact_receipts(consumer, missed, awaited.map(|(revision, ..)| *revision));
-        consumer.waived = consumer.waived.split_off(&(consumer.enforced.cursor() + 1));
+        // The cursor of a late consumer is past the announcement that it has missed, but that waiver is still needed.
+        let is_missed = |revision: u64| {
+            self.level() >= Level::SIXTH
+                && original.came_after(revision)
+                && announced.iter().any(|(it, ..)| *it == revision)
+        };
+        let cursor = consumer.enforced.cursor();
+        consumer.waived.retain(|revision| *revision > cursor || is_missed(*revision));
     }
 
     /// Records how long the consumer took to acknowledge event `last`, unless it had already done so.

@@ -113,6 +113,8 @@ impl Apply for WaiveReceipt {
         let delayed = rotations.filter(|rotation| state.holds_retiring_version(consumer, rotation));
         // The events of rotations whose old version an instance still holds, even if the consumer has enforced them.
         let unswitched = Vec::from_iter(delayed.filter_map(|rotation| rotation.published_revision));
+        // A late consumer is never sent these events, but their rotations keep the old version for it.
+        let missed = state.announcements_missed_by(&self.consumer);
         let to_waive: Vec<u64> = if self.revision == 0 && self.lasts.0 > 0 {
             state
                 .outstanding_events(consumer)
@@ -122,7 +124,10 @@ impl Apply for WaiveReceipt {
                 )
                 .chain(temporary.copied())
                 .chain(unswitched)
+                .chain(missed)
                 .collect()
+        } else if missed.contains(&self.revision) {
+            vec![self.revision]
         } else {
             state.check_event_is_for_consumer(consumer, self.revision)?;
             let is_open = |revision: &u64| {

@@ -389,4 +389,6 @@ note_codes! {
         version: {detail}",
     RollbackForced "rollback requested again, so it continues without comparing rights: {reason}",
     AbortedVersionInUse "overlap over while the aborted version is in use ({users})",
+    NotAllAcknowledged "the wait for consumers has ended without an acknowledgement from {consumers}",
+    RemovedBeforeSwitch "consumer `{consumer}` was removed before it was known to have switched",
 }

@@ -140,6 +140,11 @@ impl Consumer {
         announcement <= self.since || self.skipped_announcements.contains(&announcement)
     }
 
+    /// Whether it has missed a rotation's announcement, and is not waived for it.
+    pub(crate) fn is_late_for(&self, announcement: u64) -> bool {
+        self.came_after(announcement) && !self.waived.contains(&announcement)
+    }
+
     /// Whether this consumer must act on `event`.
     #[must_use]
     pub fn is_recipient_of(&self, event: &Event) -> bool {
@@ -438,6 +443,7 @@ impl Apply for RemoveConsumer {
         if is_gate {
             hooks::announce(state, CoreEvent::GateClosed { gate: &self.name, actor });
         }
+        hooks::announce(state, CoreEvent::ConsumerRemoving(&self.name));
         state.write_with_timer(Timer::Waivers(self.name.clone()), |state| {
             state.resource.consumers.remove(&self.name)
         });

@@ -46,6 +46,7 @@ mod key_rules;
 mod keys;
 mod labels;
 mod lasting;
+mod late_consumers;
 mod lease;
 mod ledger_replay;
 mod legacy;

@@ -21,6 +21,7 @@ pub(super) mod inherited;
 mod jobs;
 mod kept_version;
 mod key_ring;
+mod late_consumers;
 pub mod manual;
 mod new_login;
 mod outcomes;
@@ -255,8 +256,10 @@ impl JobProcess for Rotation {
             return None;
         }
         let deadline = if self.is_past_deadline() { None } else { self.drain_until };
+        // For a key ring, `ring_wait_until` includes the grace period.
+        let grace = if self.ring.is_some() { None } else { self.watch.removal_grace_until };
         let overlap = if self.stage == RotationStage::Drain {
-            self.held_until.into_iter().chain(deadline).min()
+            self.held_until.into_iter().chain(deadline).chain(grace).min()
         } else {
             None
         };

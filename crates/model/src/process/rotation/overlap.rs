@@ -9,7 +9,7 @@
 //! - From level 6 on, it also runs its full length while [a lost instance](crate::feed::lost_instance) or
 //!   [an unnamed replica](crate::feed::unnamed_streams) may use the old version, unless that version is exposed. A
 //!   rotation that has no deadline, as of a key ring or a served certificate, waits for them for `overlapMax`.
-//!   The same applies to a required consumer that was declared, or has subscribed, after the new version was announced.
+//!   The same applies to [a late consumer](super::late_consumers).
 //! - From level 6 on, consumers that read from Revolve do not represent the readers of a store. Those get the full
 //!   overlap, or the schedule's `overlapMin` if it has one.
 //! - If it expires with a consumer missing or the old version in use, the policy decides: retire, hold or abort.
@@ -85,11 +85,32 @@ impl State {
         if rotation.is_reverted() && self.required_consumers_of(rotation).next().is_none() {
             return note!(AbortedVersionUnused);
         }
-        Note::list([note!(AllAcknowledged)].into_iter().chain(rotation.acknowledgement_notes()))
+        let silent = self.consumers_without_acknowledgement(rotation);
+        let summary = if silent.is_empty() {
+            note!(AllAcknowledged)
+        } else {
+            note!(NotAllAcknowledged, silent.join(", "))
+        };
+        Note::list([summary].into_iter().chain(rotation.acknowledgement_notes()))
+    }
+
+    /// The required consumers that have not acknowledged, including those that are waived, late or not awaited by an abort.
+    fn consumers_without_acknowledgement(&self, rotation: &Rotation) -> Vec<String> {
+        if self.level() < Level::SIXTH {
+            return Vec::new();
+        }
+        let announced = rotation.published_revision.zip(self.credentials().get(&rotation.credential));
+        let Some((revision, credential)) = announced else { return Vec::new() };
+        let silent = self.consumers().values().filter(|it| {
+            it.required
+                && it.subscription.covers_credential(&credential.name, &credential.target)
+                && (it.came_after(revision) || !it.enforced.contains(revision))
+        });
+        silent.map(|it| it.name.to_string()).collect()
     }
 
     /// A note for each kind of replica that may use the old version although its consumer has acknowledged.
-    fn unknown_replica_notes(&self, rotation: &Rotation) -> Vec<Note> {
+    pub(super) fn unknown_replica_notes(&self, rotation: &Rotation) -> Vec<Note> {
         let (lost, unnamed) =
             (self.lost_instances_of(rotation), self.consumers_with_unnamed_replicas(rotation));
         let mut notes = Vec::new();
@@ -107,31 +128,12 @@ impl State {
         !self.unknown_replica_notes(rotation).is_empty() || !self.late_consumers_of(rotation).is_empty()
     }
 
-    /// The consumers that would be awaited, but were declared or have subscribed after the announcement. They are never sent
-    /// that event, and their applications may have been running with the old version all along.
-    #[must_use]
-    pub fn late_consumers_of(&self, rotation: &Rotation) -> Vec<&Consumer> {
-        if self.level() < Level::SIXTH {
-            return Vec::new();
-        }
-        let Some(credential) = self.credentials().get(&rotation.credential) else { return Vec::new() };
-        let is_late = |consumer: &&Consumer| {
-            let is_subscribed = if rotation.ring.is_some() {
-                consumer.holds_key_ring(credential)
-            } else {
-                consumer.subscription.covers_credential(&credential.name, &credential.target)
-            };
-            let must_switch_back = rotation.reverting.as_ref().is_some_and(|it| it.contains(&consumer.name));
-            is_subscribed
-                && (consumer.required || must_switch_back)
-                && self
-                    .awaited_revision(rotation, consumer)
-                    .is_some_and(|revision| consumer.came_after(revision))
-        };
-        self.consumers().values().filter(is_late).collect()
+    /// Whether an application may use the old version although it is not awaited. That delays only a routine rotation.
+    pub(super) fn has_unawaited_users(&self, rotation: &Rotation) -> bool {
+        self.has_unknown_replicas(rotation) || self.removal_grace_of(rotation).is_some()
     }
 
-    /// Until when a rotation without a deadline waits for lost instances and unnamed replicas. `None` if it does not, or
+    /// Until when a rotation without a deadline waits for unknown replicas or a removed consumer. `None` if it does not, or
     /// no longer does.
     #[must_use]
     pub fn unknown_replica_deadline(&self, rotation: &Rotation) -> Option<Time> {
@@ -143,11 +145,12 @@ impl State {
         } else {
             return None;
         };
-        let deadline = began.plus(rotation.policy.overlap_max);
+        let full_overlap =
+            self.has_unknown_replicas(rotation).then(|| began.plus(rotation.policy.overlap_max));
+        let deadline = full_overlap.max(self.removal_grace_of(rotation))?;
         let must_wait = deadline > self.now()
             && !rotation.replaces_exposed_value()
-            && rotation.retiring.iter().any(|number| self.is_live(&rotation.credential, *number))
-            && self.has_unknown_replicas(rotation);
+            && rotation.retiring.iter().any(|number| self.is_live(&rotation.credential, *number));
         must_wait.then_some(deadline)
     }
 
@@ -219,6 +222,7 @@ impl State {
     /// Ends the drain when all required consumers have acknowledged or the overlap has expired, unless a consumer job
     /// still needs it.
     fn check_overlap(&mut self, id: RotationId) {
+        self.expire_removal_grace(id);
         if self.roll_back_if_failing(id) || self.track_repeated_failures(id) {
             return;
         }
@@ -382,7 +386,7 @@ impl State {
     pub fn is_timed_overlap(&self, rotation: &Rotation) -> bool {
         let has_unseen_users = || {
             rotation.readers.store_repairs > 0
-                || (!rotation.replaces_exposed_value() && self.has_unknown_replicas(rotation))
+                || (!rotation.replaces_exposed_value() && self.has_unawaited_users(rotation))
         };
         self.runs_full_overlap(rotation)
             || (rotation.drain_until.is_some()
@@ -401,7 +405,8 @@ impl State {
             self.may_use_aborted_version(credential, rotation)
                 || self.removed_stores(rotation).next().is_some()
         } else {
-            self.required_consumers_of(rotation).all(|it| has_skipped(it, rotation))
+            let came_late = |it: &Consumer| rotation.published_revision.is_some_and(|at| it.came_after(at));
+            self.required_consumers_of(rotation).all(came_late) && !self.are_late_consumers_waived(rotation)
         }
     }
 
@@ -414,11 +419,14 @@ impl State {
         }
         // A consumer that was declared or has subscribed later, or is waived, never confirms that anyone has switched.
         let will_confirm = |consumer: &Consumer| {
-            rotation.published_revision.is_none_or(|it| it > consumer.since && !consumer.waived.contains(&it))
-                && !has_skipped(consumer, rotation)
+            rotation
+                .published_revision
+                .is_none_or(|it| !consumer.came_after(it) && !consumer.waived.contains(&it))
         };
-        (rotation.is_reverted() || self.required_consumers_of(rotation).next().is_some())
-            && !self.representatives_of_store_readers(credential).any(will_confirm)
+        let may_end_early = rotation.is_reverted()
+            || self.required_consumers_of(rotation).next().is_some()
+            || self.are_late_consumers_waived(rotation);
+        may_end_early && !self.representatives_of_store_readers(credential).any(will_confirm)
     }
 
     /// Whether the credential has stores whose readers are given time to switch.
@@ -511,6 +519,7 @@ impl State {
         let rotation = self.open_rotation_of(credential)?;
         let may_have_old_version_users = rotation.is_seen_in_use()
             || self.keeps_optional_instances_waiting(rotation)
+            || self.late_consumer_blocking_takeover(rotation).is_some()
             || rotation.readers.store_change.is_some()
             || rotation.readers.store_repairs > 0;
         if may_have_old_version_users { Some(rotation.id) } else { self.unfinished_rotation(credential) }
@@ -576,9 +585,4 @@ fn end_of_overlap(
         (false, _) => note!(AcknowledgementsMissing, missing.join(", ")),
     };
     (event, note!(OverlapExpired, reason, verdict))
-}
-
-/// Whether the consumer has subscribed to the credential only after the new version was announced.
-fn has_skipped(consumer: &Consumer, rotation: &Rotation) -> bool {
-    rotation.published_revision.is_some_and(|it| consumer.skipped_announcements.contains(&it))
 }

@@ -42,11 +42,17 @@ impl Apply for TriggerSchedule {
         state.check_restore_confirmed("rotate")?;
         let schedule = state.require_schedule(&self.name)?;
         let credential = state.require_credential(&schedule.credential)?;
-        if let Some(rotation) = state.rotation_blocking_request(&credential.name) {
-            return refuse(
-                Code::RotationInFlight,
-                format!("credential `{}` is being rotated by {rotation}", credential.name),
-            );
+        if let Some(id) = state.rotation_blocking_request(&credential.name) {
+            let late = state.rotations().get(&id).and_then(|it| state.late_consumer_blocking_takeover(it));
+            let advice = late.map_or_else(String::new, |consumer| {
+                let name = &consumer.name;
+                format!(
+                    ", and consumer `{name}` has joined during the overlap and may still use the old version: rotate \
+                     after the overlap, or first run `revolve consumer waive {name} --reason REASON`"
+                )
+            });
+            let message = format!("credential `{}` is being rotated by {id}{advice}", credential.name);
+            return refuse(Code::RotationInFlight, message);
         }
         if let Some((rotation, until)) = state.overlap_needed_for_caches(&credential.name) {
             let (name, id, old) = (&credential.name, rotation.id, rotation.retiring.first().unwrap_or(&0));

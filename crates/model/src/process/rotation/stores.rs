@@ -271,7 +271,12 @@ impl State {
         if rotation.stage == RotationStage::Retire {
             rotation.progress.retry = rotation.progress.retry.after_cancelling(None);
         }
+        let has_unawaited_users = self.has_unawaited_users(&rotation);
         self.write_rotation(rotation);
+        // The wait for them is over, and the next check of the target may come only after the deadline of a leak.
+        if has_unawaited_users {
+            self.recheck_rotation_waits(id);
+        }
     }
 
     /// Whether the step failed at a store or in a check, so that the target is unaffected. This is never assumed for a key

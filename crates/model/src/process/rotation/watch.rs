@@ -42,6 +42,9 @@ pub struct OverlapWatch {
     pub replica_search: ReplicaSearch,
     #[serde(default)]
     pub repeated_failures: RepeatedFailures,
+    /// Until this time, a consumer that was removed before it had switched may be declared again.
+    #[serde(default)]
+    pub removal_grace_until: Option<Time>,
 }
 
 impl Rotation {

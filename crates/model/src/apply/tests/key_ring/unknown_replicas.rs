@@ -2,7 +2,9 @@
 
 use super::*;
 use crate::{
-    command::{AcknowledgeEvents, ConfirmConnections, ConsumerAck, ForgetInstances, ReportInstance},
+    command::{
+        AcknowledgeEvents, ConfirmConnections, ConsumerAck, ForgetInstances, RemoveConsumer, ReportInstance,
+    },
     feed::unnamed_streams::UnnamedStreamReport,
     name::NodeId,
 };
@@ -103,6 +105,16 @@ fn a_replaced_instance_delays_neither_a_key_ring_nor_a_served_certificate() {
         keep_polling(&mut machine, &["b", "c"]);
         let id = rotate(&mut machine, &["b", "c"]);
         assert_ne!(machine.run(id), [], "{role:?}");
+    }
+}
+
+#[test]
+fn a_removed_consumer_delays_a_key_ring_or_a_served_certificate_for_two_minutes() {
+    for role in [Some(KeyRole::Verifier), None] {
+        let mut machine = with_consumer(role, TOKENS);
+        let id = rotate(&mut machine, &[]);
+        machine.ok(RemoveConsumer { name: name("edge") });
+        assert_waits_exactly(&mut machine, id, Span::minutes(2));
     }
 }
 

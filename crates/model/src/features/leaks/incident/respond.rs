@@ -215,7 +215,7 @@ impl State {
             |(revision, credential)| {
                 self.consumers().values().any(|consumer| {
                     consumer.required
-                        && consumer.came_after(revision)
+                        && consumer.is_late_for(revision)
                         && consumer.subscription.covers_credential(&credential.name, &credential.target)
                 })
             },
