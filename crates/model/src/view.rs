@@ -210,7 +210,7 @@ impl State {
 
     /// The required consumers that have not settled the event announcing `rotation`'s new version, even if that event
     /// was pruned. Empty until the version is announced. For a key ring, those that its current phase waits for.
-    /// An optional consumer is included while its instances are taking turns.
+    /// An optional consumer is included while its instances are taking turns, and a newer binding while its pods fail.
     pub fn awaited_consumers<'a>(&'a self, rotation: &'a Rotation) -> impl Iterator<Item = &'a Consumer> {
         // No consumer can be using a version that is on hold, whatever it has acknowledged.
         let is_held = self.blocking_hold(rotation).is_some();
@@ -220,7 +220,12 @@ impl State {
                 || consumer.has_failed_instance(revision)
                 || self.holds_retiring_version(consumer, rotation)
         });
-        required.map(|(consumer, _)| consumer).chain(self.optional_consumers_taking_turns(rotation))
+        let failing =
+            self.consumers().values().filter(move |it| self.late_binding_failure(rotation, it).is_some());
+        required
+            .map(|(consumer, _)| consumer)
+            .chain(self.optional_consumers_taking_turns(rotation))
+            .chain(failing)
     }
 
     /// Each consumer with the event that it must acknowledge in `rotation`'s current phase, even if it has done so.

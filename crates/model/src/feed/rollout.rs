@@ -91,6 +91,10 @@ impl State {
             }
         }
         for consumer in consumers {
+            if let Some((since, detail)) = self.late_binding_failure(rotation, consumer) {
+                halting.push(HaltingInstance { consumer, name: "", since, cause: HaltCause::Failed(detail) });
+                continue;
+            }
             let Some(revision) = self.awaited_revision(rotation, consumer) else { continue };
             let failures = || consumer.failures().filter(|(_, failure)| failure.revision == revision);
             halting.extend(failures().map(|(name, failure)| HaltingInstance {

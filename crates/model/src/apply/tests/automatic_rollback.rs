@@ -414,7 +414,27 @@ fn a_binding_that_was_created_during_the_overlap_rolls_it_back_too() {
     let (mut machine, id) = rotation_before(Step::Watch, false);
     machine.ok(consumer("edge", true));
     machine.ok(ReportDelivery { problem: "a pod crashes".into(), ..binding_report(true) });
-    assert!(rolls_back_after(&mut Rollout { machine, id }, &[Liveness::Live]));
+    assert!(findings_of(&machine, Kind::DeliveryFailing).is_empty(), "one cause is one finding");
+    let mut rollout = Rollout { machine, id };
+    let halted = rollout.halted();
+    assert!(halted[0].contains("rolls the rotation back") && halted[0].contains("a pod crashes"));
+    assert!(rolls_back_after(&mut rollout, &[Liveness::Live]));
+}
+
+#[test]
+fn a_binding_that_was_created_during_the_overlap_keeps_the_old_login_while_it_fails() {
+    for has_recovered in [false, true] {
+        let (mut machine, id) = rotation_before(Step::Watch, false);
+        machine.wait(Span::minutes(55));
+        machine.ok(consumer("edge", true));
+        machine.ok(ReportDelivery { problem: "a pod crashes".into(), ..binding_report(true) });
+        if has_recovered {
+            machine.ok(binding_report(false));
+        }
+        machine.wait(Span::minutes(5));
+        let expected = if has_recovered { RotationStage::Retire } else { RotationStage::Quarantined };
+        assert_eq!(machine.stage(id), expected);
+    }
 }
 
 #[test]

@@ -165,6 +165,21 @@ impl State {
             || self.last_test_of(rotation).is_some_and(|(found, _)| found != Liveness::Live)
     }
 
+    /// The failure of a binding that was created during the overlap, and so has no acknowledgement to withdraw.
+    pub(crate) fn late_binding_failure<'a>(
+        &self,
+        rotation: &Rotation,
+        consumer: &'a Consumer,
+    ) -> Option<(Time, &'a str)> {
+        let is_late_binding = rotation.published_revision? <= consumer.since
+            && consumer.binding_report(&rotation.credential).is_some();
+        if is_late_binding && self.is_ordinary_overlap(rotation) {
+            self.failure_with_new_version(rotation, consumer)
+        } else {
+            None
+        }
+    }
+
     /// Since when a required consumer has been failing with the rotation's new version, and what it has reported.
     fn failure_with_new_version<'a>(
         &self,
