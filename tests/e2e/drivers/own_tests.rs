@@ -1,6 +1,6 @@
 //! The drivers' own tests give the same results directly and through a gate whose login keeps rotating.
 
-use std::{collections::BTreeSet, io::Write as _, net::SocketAddr, process::Command, time::Duration};
+use std::{collections::BTreeSet, fs, io::Write as _, net::SocketAddr, process::Command, time::Duration};
 
 use harness::{Child, surroundings};
 
@@ -13,23 +13,23 @@ const USER: &str = "app";
 const MIN_ROTATIONS: usize = 3;
 /// The two runs share this time. On a busy host, one after the other would exceed the time limit of a test.
 const RUN_WITHIN: Duration = Duration::from_mins(18);
-const ATTEMPTS_OF_RACING_TESTS: usize = 5;
 
 struct Driver {
     name: &'static str,
-    /// pytest's arguments.
-    arguments: &'static [&'static str],
-    /// The tests that race with the server, and so can fail on a busy host even without a gate. They are not compared, but
-    /// each has to pass through the gate in one of a few attempts.
-    racing: &'static [&'static str],
+    /// pytest's options.
+    options: &'static [&'static str],
+    /// The tests that count notifications or check their sender's process id. A connection that moves to a new login can
+    /// change both, so these run through the gate before the rotations begin.
+    notifying: &'static [&'static str],
+    /// The tests that `wait_for_server.py` changes. They have to pass, or a mistake there would fail them both ways unnoticed.
+    paced: &'static [&'static str],
     /// Guards against a setup in which almost everything fails both times.
     min_passed: usize,
 }
 
 #[tokio::test]
 async fn asyncpg_passes_the_same_tests_through_a_rotating_gate() {
-    let arguments = &[
-        "tests",
+    let options = &[
         // These start servers of their own, or check asyncpg's source code.
         "--ignore=tests/test_adversity.py",
         "--ignore=tests/test_connect.py",
@@ -40,16 +40,20 @@ async fn asyncpg_passes_the_same_tests_through_a_rotating_gate() {
         // It races with itself: closing its pool can cancel a connection attempt before the first byte is sent.
         "--deselect=tests/test_pool.py::TestPool::test_pool_config_persistence",
     ];
-    // It expects the server's error before it has written 4 MB, which the sockets can hold.
-    let racing = &["tests/test_execute.py::TestExecuteMany::test_executemany_server_failure_during_writes"];
-    compare(&Driver { name: "asyncpg", arguments, racing, min_passed: 270 }).await;
+    let notifying = &["tests/test_listeners.py::TestListeners"];
+    let paced = &["tests/test_execute.py::TestExecuteMany::test_executemany_server_failure_during_writes"];
+    compare(&Driver { name: "asyncpg", options, notifying, paced, min_passed: 270 }).await;
 }
 
 #[tokio::test]
 async fn psycopg2_passes_the_same_tests_through_a_rotating_gate() {
-    // They expect a notification from another session without waiting for it.
-    let racing = &["tests/test_notify.py"];
-    compare(&Driver { name: "psycopg2", arguments: &["tests"], racing, min_passed: 690 }).await;
+    let notifying = &[
+        "tests/test_notify.py",
+        "tests/test_async.py::AsyncTests::test_notify",
+        "tests/test_async.py::AsyncTests::test_poll_conn_for_notification",
+    ];
+    let paced = &["tests/test_notify.py"];
+    compare(&Driver { name: "psycopg2", options: &[], notifying, paced, min_passed: 690 }).await;
 }
 
 mod suite_psycopg {
@@ -57,8 +61,7 @@ mod suite_psycopg {
 
     #[tokio::test]
     async fn psycopg_passes_the_same_tests_through_a_rotating_gate() {
-        let arguments = &[
-            "tests",
+        let options = &[
             "--test-dsn=application_name=tests",
             // psycopg marks the tests whose result depends on the host or on chance.
             "-m=not (slow or timing or flakey or mypy or dns or proxy)",
@@ -66,7 +69,9 @@ mod suite_psycopg {
             "--ignore=tests/pool",
             "--ignore=tests/crdb",
         ];
-        compare(&Driver { name: "psycopg", arguments, racing: &[], min_passed: 3000 }).await;
+        let notifying =
+            &["tests/test_notify.py", "tests/test_notify_async.py", "tests/pq/test_pgconn.py::test_notify"];
+        compare(&Driver { name: "psycopg", options, notifying, paced: &[], min_passed: 3000 }).await;
     }
 }
 
@@ -84,50 +89,36 @@ async fn compare(driver: &Driver) {
             rotations += 1;
         }
     };
-    let run_all = Box::pin(async {
-        let result = run(&env, driver, driver.arguments, gate.address("tests")).await;
-        assert_racing_tests_can_pass(&env, driver, gate.address("tests")).await;
-        result
-    });
+    let deselected = Vec::from_iter(driver.notifying.iter().map(|test| format!("--deselect={test}")));
+    let others = Vec::from_iter(deselected.iter().map(String::as_str).chain(["tests"]));
     let run_through_gate = Box::pin(async {
-        tokio::select! {
-            result = run_all => result,
+        let (mut passed, report) = run(&env, driver, driver.notifying, gate.address("tests")).await;
+        let (others_passed, others_report) = tokio::select! {
+            result = run(&env, driver, &others, gate.address("tests")) => result,
             never = rotate => never,
-        }
+        };
+        passed.extend(others_passed);
+        (passed, format!("{report}\n{others_report}"))
     });
-    let ((direct, direct_output), (through_gate, output)) = tokio::join!(
-        run(&direct_env, driver, driver.arguments, direct_env.postgres.address()),
-        run_through_gate
-    );
+    let ((direct, direct_output), (through_gate, output)) =
+        tokio::join!(run(&direct_env, driver, &["tests"], direct_env.postgres.address()), run_through_gate);
     assert!(direct.len() >= driver.min_passed, "only {} tests pass directly:\n{direct_output}", direct.len());
 
     let counts =
         format!("{} passed directly, {} during {rotations} rotations", direct.len(), through_gate.len());
     // Unlike `println!`, this is not captured.
     writeln!(std::io::stdout().lock(), "{}: {counts}", driver.name).unwrap();
-    let is_compared = |test: &&String| !driver.racing.iter().any(|racing| test.starts_with(racing));
-    let differences = Vec::from_iter(direct.symmetric_difference(&through_gate).filter(is_compared));
-    assert!(differences.is_empty(), "{output}\nthese tests pass only one way: {differences:#?}");
-    assert!(rotations >= MIN_ROTATIONS, "only {rotations} rotations:\n{}", gate.log());
-}
-
-async fn assert_racing_tests_can_pass(env: &GateEnv, driver: &Driver, gate: SocketAddr) {
-    let mut remaining = Vec::from_iter(driver.racing.iter().map(|test| (*test).to_owned()));
-    let mut attempts = 0;
-    while !remaining.is_empty() {
-        let (passed, report) =
-            run(env, driver, &Vec::from_iter(remaining.iter().map(String::as_str)), gate).await;
-        let failed = report
-            .lines()
-            .filter_map(|line| line.strip_prefix("FAILED ").or_else(|| line.strip_prefix("ERROR ")));
-        remaining = failed.filter_map(|line| line.split(' ').next()).map(str::to_owned).collect();
-        assert!(!passed.is_empty() || !remaining.is_empty(), "no test has run:\n{report}");
-        attempts += 1;
+    for test in driver.paced {
+        let has_failed =
+            ["FAILED", "ERROR"].iter().any(|result| output.contains(&format!("{result} {test}")));
         assert!(
-            remaining.is_empty() || attempts < ATTEMPTS_OF_RACING_TESTS,
-            "failed in every attempt:\n{report}"
+            !has_failed && through_gate.iter().any(|passed| passed.starts_with(test)),
+            "{test} does not pass:\n{output}"
         );
     }
+    let differences = Vec::from_iter(direct.symmetric_difference(&through_gate));
+    assert!(differences.is_empty(), "{output}\nthese tests pass only one way: {differences:#?}");
+    assert!(rotations >= MIN_ROTATIONS, "only {rotations} rotations:\n{}", gate.log());
 }
 
 async fn start_env() -> GateEnv {
@@ -154,9 +145,11 @@ async fn run(
     let mut copy = Command::new("cp");
     copy.arg("-R").arg(surroundings::driver_source(driver.name).join("tests")).arg(directory.path());
     assert!(copy.status().unwrap().success());
+    fs::write(directory.path().join("wait_for_server.py"), include_str!("wait_for_server.py")).unwrap();
 
     let mut command = Command::new(surroundings::drivers_python());
-    command.args(["-m", "pytest", "--quiet", "--tb=native", "--show-capture=no", "-rpfE"]).args(arguments);
+    command.args(["-m", "pytest", "--quiet", "--tb=native", "--show-capture=no", "-rpfE"]);
+    command.args(["-p", "wait_for_server"]).args(driver.options).args(arguments);
     command.current_dir(directory.path()).env("PYTHONHASHSEED", "1");
     command.env("PGHOST", server.ip().to_string()).env("PGPORT", server.port().to_string());
     command.env("PGUSER", USER).env("PGPASSWORD", OLD_PASSWORD);
