@@ -2,7 +2,7 @@
 //! stays available until an attempt may have changed the target.
 //!
 //! - The rotation can be aborted between two attempts, as in its overlap. Consumers have only been notified of the new
-//!   version, because the end of the old one is announced after it is proven.
+//!   version, because the end of the old one is announced only once it is retired.
 //! - Once the new version was found at fault, instances start with the old one, and none restarts to leave it.
 //! - When the tests pass and an instance may hold the old version, the overlap starts again so that it can switch.
 
