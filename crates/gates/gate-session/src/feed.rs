@@ -38,8 +38,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const FAILURE_REPORT_DELAY: Duration = Duration::from_secs(1);
 /// Maximum length of the detail that is sent with a failure.
 const MAX_DETAIL_BYTES: usize = 1_024;
-/// After a start, the feed replays rotations that ended long ago, so only this many of the newest events are reported
-/// as failed.
+/// After a start, the feed replays rotations that ended long ago, so only this many of the newest events, and one more
+/// for each credential, are reported as failed.
 const MAX_REPORTED_EVENTS: usize = 8;
 
 pub async fn follow_feed(gate: Arc<GateContext>, verify: VerifyLogin) -> Infallible {
@@ -59,8 +59,8 @@ pub async fn follow_feed(gate: Arc<GateContext>, verify: VerifyLogin) -> Infalli
     never
 }
 
-/// Whether a read that was refused with `code` leaves the gate no version to wait for. A snapshot is acknowledged for all
-/// credentials at once, so waiting for this one would block the rotations and revocations of the others.
+/// Whether a read that was refused with `code` leaves the gate no version to wait for. Most of a snapshot is acknowledged
+/// for all credentials at once, so waiting for this one would block the revocations of the others.
 pub(super) fn is_final_refusal(gate: &GateContext, credential: &str, code: &str) -> bool {
     match code {
         // A suspension withholds only credentials without an outstanding event, and ends only with an acknowledgement.
@@ -304,12 +304,28 @@ impl PendingAcks {
         gate.progress.notify_one();
     }
 
+    /// Applies a snapshot. The event of an open rotation gets a receipt of its own, which depends only on its credential.
+    /// The other revisions may be about any credential, so they wait for all.
     pub fn apply_snapshot(&mut self, gate: &GateContext, snapshot: &v1::Snapshot) {
-        let conditions = gate
+        let conditions: Vec<_> = gate
             .credentials
             .values()
-            .map(|credential| (credential.name.clone(), credential.apply_snapshot(snapshot)));
-        self.add(snapshot.revision, conditions.collect());
+            .map(|credential| (credential.name.clone(), credential.apply_snapshot(snapshot)))
+            .collect();
+        let rotations = gate.last_review.borrow().as_ref().map(|it| it.rotations.clone()).unwrap_or_default();
+        for (&revision, rotation) in rotations.range(..=snapshot.revision) {
+            let Some(own) = conditions.iter().find(|(name, _)| *name == rotation.credential) else {
+                continue;
+            };
+            let moved = EnforcementCondition::MovedTo(rotation.new_version);
+            self.add(revision.saturating_sub(1), conditions.clone());
+            self.add(revision, vec![own.clone(), (rotation.credential.clone(), moved)]);
+            self.overlaps.insert(rotation.credential.clone(), (revision, moved));
+        }
+        // The snapshot may have replaced the event that ended an overlap.
+        self.overlaps
+            .retain(|name, _| snapshot.versions.iter().filter(|it| it.credential == *name).count() > 1);
+        self.add(snapshot.revision, conditions);
         gate.progress.notify_one();
     }
 
@@ -355,8 +371,9 @@ impl PendingAcks {
                 .find_map(|(credential, condition)| gate.credential(credential).failure_for(*condition))?;
             Some((entry, text::truncate::sanitize_line(&failure, MAX_DETAIL_BYTES)))
         });
+        // Each open rotation splits a snapshot's range once more, and those parts must not displace a rotation.
         failed
-            .take(MAX_REPORTED_EVENTS)
+            .take(MAX_REPORTED_EVENTS + gate.credentials.len())
             .find(|(entry, detail)| {
                 now >= entry.received_at + FAILURE_REPORT_DELAY
                     && entry.reported_failure.as_ref() != Some(detail)

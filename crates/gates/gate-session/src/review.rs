@@ -169,6 +169,7 @@ impl<'a> ReviewLoop<'a> {
             gate: response.gate,
             cluster_id: response.cluster_id,
             credentials: response.credentials,
+            rotations: response.rotations,
             rejection: None,
         };
         self.store_last_review(last_review);

@@ -83,6 +83,8 @@ pub(super) struct LastReview {
     pub gate: String,
     pub cluster_id: String,
     pub credentials: Vec<v1::GateCredential>,
+    /// The open rotations, by the revision of their event.
+    pub rotations: BTreeMap<u64, v1::GateRotation>,
     /// Why the cluster no longer accepts the gate.
     pub rejection: Option<Refusal>,
 }

@@ -57,12 +57,16 @@ pub fn secret(version: u32) -> v1::GetSecretResponse {
 impl TestGate {
     /// Creates a gate that has not been reviewed yet.
     pub fn new(listener: ListenerConfig) -> Self {
+        Self::with_credentials(listener, &[CREDENTIAL])
+    }
+
+    pub fn with_credentials(listener: ListenerConfig, credentials: &[&str]) -> Self {
         let (state, node) =
             (tempfile::tempdir().unwrap(), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
         let url = format!("http://{}", node.local_addr().unwrap());
         let link = ClusterLink::new(move || Ok(revolve_client::Options::new([url.clone()])), None).unwrap();
         let recorder = CallRecorder::open(state.path(), DEFAULT_RECORD_RETENTION).unwrap();
-        let gate = GateContext::new(link, recorder, Some("here".into()), [CREDENTIAL].into_iter());
+        let gate = GateContext::new(link, recorder, Some("here".into()), credentials.iter().copied());
         Self { listener: ListenerHandle::new(&gate, listener, "").unwrap(), gate, _state: state, _node: node }
     }
 

@@ -9,7 +9,7 @@ use gate_policy::{GateRequest, RefusalCause};
 use secrecy::ExposeSecret as _;
 
 use crate::{
-    CallerProof, CallerSession, TaskLimits, UpstreamLogin,
+    CallerProof, CallerSession, TaskLimits, UpstreamLogin, VerifyLoginError,
     config::ListenerConfig,
     feed::{PendingAcks, is_final_refusal},
     review::ReviewLoop,
@@ -169,6 +169,59 @@ async fn a_credential_that_the_gate_is_not_meant_to_read_does_not_block_a_snapsh
         let generation = credential.wait_until_stale().await;
         credential.record_fetch_failure(generation, code, is_final_refusal(gate, CREDENTIAL, code));
         assert_eq!(acknowledge_all(&mut pending, &fixture), expected, "{code}, subscribed: {is_subscribed}");
+    }
+}
+
+/// Starts the gate from a snapshot at revision 9, which lists `versions`. Revision 5 has published version 2.
+async fn start_during_rotation(fixture: &TestGate, versions: &[(u32, &str)]) -> PendingAcks {
+    let rotation = v1::GateRotation { credential: CREDENTIAL.into(), new_version: 2 };
+    fixture.apply_review(v1::ReviewResponse { rotations: [(5, rotation)].into(), ..review() }).await;
+    let versions = versions.iter().map(|&(version, state)| v1::VersionStanding {
+        credential: CREDENTIAL.into(),
+        version,
+        state: state.into(),
+    });
+    let mut pending = PendingAcks::default();
+    pending.apply_snapshot(&fixture.gate, &v1::Snapshot { revision: 9, versions: versions.collect() });
+    fixture.complete_fetch(2).await;
+    pending
+}
+
+#[tokio::test]
+async fn after_a_snapshot_a_failing_upstream_neither_fails_nor_blocks_another_credentials_rotation() {
+    let fixture = TestGate::with_credentials(listener(), &[CREDENTIAL, "other"]);
+    let mut pending = start_during_rotation(&fixture, &[(1, "tainted"), (2, "active")]).await;
+    let other = fixture.gate.credential("other");
+    let generation = other.wait_until_stale().await;
+    let failure = VerifyLoginError { message: "down".into(), works_elsewhere: false };
+    other.reject_version(generation, failure, Some(secret(1)));
+    let later = tokio::time::Instant::now() + Duration::from_secs(1);
+    for expected in [6..=9, 1..=4] {
+        let (revisions, detail) = pending.unreported_failure(&fixture.gate, later).unwrap();
+        assert_eq!(revisions, expected);
+        pending.mark_reported(&revisions, detail);
+    }
+    assert_eq!(pending.unreported_failure(&fixture.gate, later), None);
+    assert_eq!(acknowledge_all(&mut pending, &fixture), [(5, 5)]);
+    other.accept_version(generation, secret(1));
+    assert_eq!(acknowledge_all(&mut pending, &fixture), [(1, 4), (6, 9)]);
+}
+
+#[tokio::test]
+async fn after_a_snapshot_a_refusal_of_the_new_key_is_reported_while_the_old_key_works() {
+    let listed = [(1, "tainted"), (2, "active")];
+    for (versions, expected) in [(&listed[..], Some(5..=5)), (&listed[1..], None)] {
+        let fixture = TestGate::new(listener());
+        let (gate, mut pending) = (&fixture.gate, start_during_rotation(&fixture, versions).await);
+        assert_eq!(acknowledge_all(&mut pending, &fixture), [(1, 9)]);
+
+        let new = login(&fixture.admit().await.unwrap()).await;
+        new.record_response(401);
+        assert_eq!(pending.next_enforced_range(gate), None);
+        let failure = pending.unreported_failure(gate, tokio::time::Instant::now() + Duration::from_secs(1));
+        assert_eq!(failure.map(|(revisions, _)| revisions), expected);
+        new.record_response(200);
+        assert_eq!(pending.next_enforced_range(gate), expected);
     }
 }
 

@@ -92,6 +92,7 @@ pub(super) async fn review_sessions(
             .iter()
             .map(|credential| gate_credential(&state, &gate, credential))
             .collect(),
+        rotations: credentials.iter().filter_map(|it| gate_rotation(&state, &gate, it)).collect(),
         ended,
         now_ms: review.now.0,
         ended_passwords: reports.ended_passwords(&state),
@@ -227,4 +228,18 @@ fn gate_credential(state: &State, gate: &ConsumerName, credential: &Credential) 
         overdue_versions: state.overdue_versions_of(credential).to_vec(),
         halted_version: state.halted_version_of(gate, credential).unwrap_or_default(),
     }
+}
+
+/// The credential's open rotation and the revision of its event, if that event is part of the gate's feed.
+fn gate_rotation(
+    state: &State,
+    gate: &ConsumerName,
+    credential: &Credential,
+) -> Option<(u64, v1::GateRotation)> {
+    let rotation = state.rotations().get(&credential.rotation?)?;
+    let revision = rotation.published_revision?;
+    let is_recipient = revision > state.consumers().get(gate)?.since;
+    let new_version = if rotation.is_reverted() { 0 } else { rotation.to? };
+    is_recipient
+        .then(|| (revision, v1::GateRotation { credential: credential.name.to_string(), new_version }))
 }
