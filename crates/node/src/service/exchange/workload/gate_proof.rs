@@ -44,7 +44,7 @@ pub(crate) struct VerifiedWorkload {
     pub(crate) token: String,
     /// The serial of the presented certificate; empty for other kinds of proof.
     pub(crate) serial: String,
-    /// When the presented JWT or certificate expires.
+    /// Until when a gate may accept the proof again without a check.
     pub(crate) expires: Option<Time>,
 }
 
@@ -166,10 +166,22 @@ fn verify_cluster_token(
     Ok(VerifiedWorkload {
         identity,
         token: caller.token.to_string(),
+        expires: secret_expiry(state, &caller),
         caller,
         serial: String::new(),
-        expires: None,
     })
+}
+
+/// The earliest time at which the presented secret can expire while its token stays valid. A review would not notice that,
+/// because it knows only the token's name.
+fn secret_expiry(state: &State, caller: &Caller) -> Option<Time> {
+    let token = state.tokens().get(&caller.token)?;
+    match token.secrets.iter().find(|secret| Some(secret.hash) == caller.secret_hash) {
+        Some(secret) => Some(secret.expires),
+        // The first secret gets its own expiry when it is replaced, and that is no earlier than the token's.
+        None if token.is_refreshable() => token.expires,
+        None => None,
+    }
 }
 
 /// Issues a token for `identity` and returns its caller. The audit log names the gate as the token's issuer.

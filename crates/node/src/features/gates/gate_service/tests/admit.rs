@@ -1,5 +1,7 @@
 use model::{
-    command::{DeclareTask, LockIdentity, PutTarget, RevokeToken},
+    access::token::TokenTerms,
+    caps,
+    command::{DeclareTask, LockIdentity, PutTarget, RefreshToken, RevokeToken},
     features::leases::task::{TaskLogin, TaskStep},
     feed::silence::SilencePolicy,
     finding::Kind,
@@ -303,4 +305,36 @@ async fn only_an_admin_declares_a_gate_and_templates_only_name_gates() {
     apply("admin", vec![template_with_gate("gate-3"), gate("gate-3", "ops")]).await.unwrap();
     apply("operator", vec![gate("gate-3", "ops")]).await.unwrap();
     assert_refused(apply("operator", vec![gate("gate-3", "platform")]).await, "permission_denied", "admin");
+}
+
+#[tokio::test]
+async fn a_gate_learns_when_a_replaceable_secret_must_be_checked_again() {
+    let fixture = GateFixture::start();
+    let [old, new] = [(); 2].map(|()| BearerToken::generate("renewing".parse().unwrap()));
+    let joinable_until = async |bearer: &BearerToken| {
+        let request = without_lease(bearer.to_text().expose_secret());
+        fixture.admit(request).await.unwrap().proof_expires_ms
+    };
+    let expires = fixture.state().now().plus(caps::TOKEN_IDLE_TIMEOUT);
+    fixture.apply(IssueToken {
+        role: Role::Workload,
+        identity: Some("job".parse().unwrap()),
+        expires: Some(expires),
+        terms: TokenTerms::Sliding,
+        ..IssueToken::admin(old.name().clone(), "renewing".into(), old.hash())
+    });
+    assert_eq!(joinable_until(&old).await, expires.0);
+
+    // The last refresh comes after half of the secret's lifetime, and replaces it.
+    for _ in 0..5 {
+        fixture.node.cluster.advance(Span::days(80));
+        fixture.apply(RefreshToken {
+            name: old.name().clone(),
+            hash: old.hash(),
+            successor: Some(new.hash()),
+        });
+    }
+    let token = fixture.state().tokens().get(old.name()).unwrap().clone();
+    assert_eq!(joinable_until(&old).await, token.issued.plus(caps::TOKEN_MAX).0);
+    assert_eq!(joinable_until(&new).await, token.secrets[1].expires.0);
 }
