@@ -272,6 +272,8 @@ pub const LOST_ATTEMPT_BACKOFF: Span = Span(500);
 pub const RETIRE_BACKOFF_MAX: Span = Span::minutes(1);
 /// Most places (servers, accounts or consumer addresses where a login works) with a recorded status per version.
 pub const MAX_PLACES: usize = 64;
+/// Most server addresses that are tried for one Redis target. Redis recommends clusters of at most 1,000 members.
+pub const MAX_REDIS_SERVERS: usize = 1_024;
 /// Longest name of a place, and longest note about it, in bytes.
 pub const PLACE_BYTES: usize = 256;
 /// Longest wait after an attempt was lost.

@@ -8,7 +8,7 @@ use provider_sdk::{
     Fault, Login, Probe,
     network::{Endpoint, check_reachable, is_loopback},
 };
-use types::observation::FailureClass;
+use types::{caps, observation::FailureClass};
 
 use crate::session::RedisConnector;
 use crate::session::RedisSession;
@@ -102,6 +102,11 @@ impl RedisServer {
 impl RedisConnector {
     /// Opens an admin session at every server of the target, including those that the declared ones report.
     pub async fn discover_servers(&self, admin: &Login) -> Vec<RedisServer> {
+        self.discover_at_most(caps::MAX_REDIS_SERVERS, admin).await
+    }
+
+    /// Beyond `limit` addresses, the servers found so far are still returned, so that a revocation reaches them.
+    async fn discover_at_most(&self, limit: usize, admin: &Login) -> Vec<RedisServer> {
         let declared = |endpoint: &Endpoint| ReportedServer {
             endpoint: endpoint.clone(),
             id: None,
@@ -113,6 +118,7 @@ impl RedisConnector {
         let mut sentinels = self.sentinels();
         // Another address of a known server is not in `servers`, and would be tried again and again.
         let mut tried: Vec<Endpoint> = self.servers().to_vec();
+        let mut is_over_limit = false;
         while !next.is_empty() {
             let mut reported = Vec::new();
             for (server, others) in
@@ -136,10 +142,19 @@ impl RedisConnector {
                     known.is_reported = true;
                     known.id = known.id.take().or(other.id);
                 } else if !tried.contains(&other.endpoint) {
+                    if tried.len() >= limit {
+                        is_over_limit = true;
+                        break;
+                    }
                     tried.push(other.endpoint.clone());
                     next.push(other);
                 }
             }
+        }
+        if is_over_limit
+            && let Some(session) = servers.iter_mut().find_map(|server| server.session.as_mut().ok())
+        {
+            session.discovery_gap = Some(format!("the target has more than the limit of {limit} servers"));
         }
         remove_duplicate_addresses(&mut servers, self.servers());
         let is_declared = |server: &RedisServer| self.servers().contains(&server.endpoint);
@@ -278,5 +293,56 @@ fn remove_duplicate_addresses(servers: &mut Vec<RedisServer>, declared: &[Endpoi
         {
             servers.retain(|server| !is_unreachable(server));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use provider_sdk::Material;
+    use tokio::{
+        io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
+        net::TcpListener,
+    };
+
+    use super::*;
+    use crate::settings::RedisSettings;
+
+    /// Starts a server that accepts every login, and returns its port.
+    async fn start_server(replica_port: Option<u16>) -> u16 {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let info = replica_port.map(|port| format!("slave0:ip=127.0.0.1,port={port}")).unwrap_or_default();
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let (reader, mut writer) = stream.into_split();
+                let mut lines = BufReader::new(reader).lines();
+                while let Ok(Some(line)) = lines.next_line().await {
+                    let reply = match line.as_str() {
+                        "AUTH" => "+OK\r\n".to_owned(),
+                        "INFO" => format!("${}\r\n{info}\r\n", info.len()),
+                        _ => continue,
+                    };
+                    writer.write_all(reply.as_bytes()).await.unwrap();
+                }
+            }
+        });
+        port
+    }
+
+    #[tokio::test]
+    async fn discovery_stops_at_its_limit_and_says_so() {
+        let mut port = start_server(None).await;
+        for _ in 0..2 {
+            port = start_server(Some(port)).await;
+        }
+        let params = [("host".to_owned(), "127.0.0.1".to_owned()), ("port".to_owned(), port.to_string())];
+        let settings = RedisSettings::parse(&params.into()).unwrap();
+        let connector = RedisConnector::new(settings, &Material::default()).unwrap();
+        let admin = Login::new("default", Material::default());
+        assert_eq!(check_all_discovered(&connector.discover_at_most(3, &admin).await), Ok(()));
+        let servers = connector.discover_at_most(2, &admin).await;
+        assert_eq!(servers.len(), 2);
+        let fault = check_all_discovered(&servers).unwrap_err();
+        assert!(fault.message.contains("more than the limit of 2 servers"), "{fault}");
     }
 }

@@ -82,7 +82,7 @@ impl RedisConnector {
         let mut session = self.start_session(connection, server);
         let Some(info) = session.query_if_allowed(&["INFO", "server", "replication", "cluster"]).await?
         else {
-            session.missing_discovery_rule = Some("+info");
+            session.discovery_gap = Some("the administrative user lacks `+info`".to_owned());
             return Ok((session, Vec::new()));
         };
         let (server_info, mut others) = parse_info(&info);
@@ -92,7 +92,9 @@ impl RedisConnector {
                 Some(nodes) => (session.info.id, others) = parse_cluster_nodes(&nodes, self.is_encrypted()),
                 // The members may be declared instead.
                 None if self.servers().len() > 1 => {}
-                None => session.missing_discovery_rule = Some("+cluster|nodes"),
+                None => {
+                    session.discovery_gap = Some("the administrative user lacks `+cluster|nodes`".to_owned())
+                }
             }
         }
         Ok((session, others))
@@ -106,7 +108,7 @@ impl RedisConnector {
             admin_user: self.settings.admin_user.clone(),
             is_rewrite_confirmed: self.settings.is_rewrite_confirmed,
             is_on_loopback: provider_sdk::network::is_loopback(&server.host),
-            missing_discovery_rule: None,
+            discovery_gap: None,
         }
     }
 
@@ -206,16 +208,16 @@ pub struct RedisSession {
     /// Whether the target declares that `CONFIG REWRITE` is safe (`rewrite_config: true`).
     pub is_rewrite_confirmed: bool,
     pub is_on_loopback: bool,
-    /// The ACL rule without which the server refused to list the other servers.
-    missing_discovery_rule: Option<&'static str>,
+    /// Why other servers may not have been discovered.
+    pub discovery_gap: Option<String>,
 }
 
 impl RedisSession {
     /// Fails if this server may know others that were not discovered.
     pub fn check_discovery(&self) -> Result<(), Fault> {
-        let Some(rule) = self.missing_discovery_rule else { return Ok(()) };
+        let Some(reason) = &self.discovery_gap else { return Ok(()) };
         Err(Fault::rejected(format!(
-            "{}: its replicas and cluster members are unknown, because the administrative user lacks `{rule}`",
+            "{}: its replicas and cluster members are unknown, because {reason}",
             self.place
         )))
     }
