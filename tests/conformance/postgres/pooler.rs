@@ -38,7 +38,7 @@ async fn connections_that_cannot_be_closed_are_reported() {
     assert!(hidden.contains("admin_users"), "{hidden}");
     let unseen = provider.inspector().logins_since(&login, Time::MAX).await.unwrap_err();
     assert_eq!(unseen.cause, Some(FaultCause::HiddenClients), "{unseen}");
-    assert!(unseen.message.contains("admin_users"), "{unseen}");
+    assert!(unseen.message.contains("admin_users") && !unseen.class.is_transient(), "{unseen}");
     assert_eq!(provider.sever(&request).await.unwrap().missed.len(), 1);
     for kind in [None, Some("none")] {
         let provider = provider_behind(&server, pooler.port(), kind);
@@ -83,7 +83,10 @@ mod suite_topologies {
         let provider = provider_behind(&server, proxy.port(), Some("pgbouncer"));
         proxy.lose_reply("SHOW CLIENTS", Reply::Bytes(1));
         let fault = provider.inspector().logins_since(&old, Time::MAX).await.unwrap_err();
-        assert!(fault.is_partial(), "{fault}");
+        assert!(fault.cause == Some(FaultCause::HiddenClients) && fault.class.is_transient(), "{fault}");
+        proxy.refuse();
+        let fault = provider.inspector().logins_since(&old, Time::MAX).await.unwrap_err();
+        assert!(fault.cause == Some(FaultCause::HiddenClients) && fault.class.is_transient(), "{fault}");
 
         // A port that is bound but not listening refuses every connection.
         let down = tokio::net::TcpSocket::new_v4().unwrap();

@@ -526,7 +526,7 @@ impl MySqlProvider {
         let activity = LoginActivity::merge(activities.chain(unchecked.map(Err)));
         // Such a server holds up nothing, because it may be a tool that reads the binary log and cannot be listed.
         if members.as_ref().is_ok_and(|members| members.unlocated_count > 0) {
-            return LoginActivity::with_hidden_clients(activity, UNLOCATED_SERVER);
+            return LoginActivity::with_hidden_clients(activity, Fault::rejected(UNLOCATED_SERVER));
         }
         activity
     }

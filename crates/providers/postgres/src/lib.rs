@@ -495,8 +495,7 @@ impl Inspector for PostgresProvider {
         let activity = match self.find_pooled_clients(&login.principal).await {
             Ok(Some(clients)) => return Ok(LoginActivity::Active(clients)),
             Ok(None) => activity,
-            Err(fault) if fault.is_partial() => activity.and(Err(fault)),
-            Err(hidden) => LoginActivity::with_hidden_clients(activity, &hidden.message),
+            Err(gap) => LoginActivity::with_hidden_clients(activity, gap),
         };
         self.require_visible_standbys().await?;
         activity

@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 
 use provider_sdk::{
-    Fault, FaultCause, RetireRequest, TEMPORARY_PREFIX, certificate::ClientCertificate, network::is_loopback,
+    Fault, RetireRequest, TEMPORARY_PREFIX, certificate::ClientCertificate, network::is_loopback,
 };
 use tokio::time::timeout;
 use tokio_postgres::{Client, SimpleQueryMessage};
@@ -62,32 +62,19 @@ impl PostgresProvider {
 
     /// Describes the login's clients at a declared PgBouncer. An idle one may have no session at the server.
     ///
-    /// The console is optional, so a failure that may be permanent has the cause [`FaultCause::HiddenClients`].
+    /// The console is optional, so the fault is transient only if the whole pooler is down or a response was lost.
     pub async fn find_pooled_clients(&self, name: &str) -> Result<Option<String>, Fault> {
         let settings = self.connector.settings();
         if !settings.has_pgbouncer {
             return Ok(None);
         }
         let pooler = settings.consumer_endpoint().to_string();
-        let hidden = |reason: &str| {
-            Fault::unreachable(format!("idle clients of the pooler {pooler} are not seen ({reason})"))
-                .with_cause(FaultCause::HiddenClients)
+        let unseen = |fault: Fault| {
+            let reason = fault.message_without_place(&pooler);
+            Fault::new(fault.class, format!("idle clients of the pooler {pooler} are not seen ({reason})"))
         };
-        let mut opened = self.open_console().await;
-        // One lost connection does not show that the console cannot be used.
-        if opened.as_ref().is_err_and(|fault| fault.class.is_transient()) {
-            opened = self.open_console().await;
-        }
-        let console = opened
-            .map_err(|fault| hidden(fault.message_without_place(&pooler)))?
-            .ok_or_else(|| hidden(LOCAL_POOLER))?;
-        let clients = console.find_clients(name, "addr", settings).await.map_err(|fault| {
-            if fault.class.is_transient() {
-                fault.with_context(&pooler).with_cause(FaultCause::PartlyObserved)
-            } else {
-                hidden(&fault.message)
-            }
-        })?;
+        let console = self.open_console_or_diagnose().await.map_err(unseen)?;
+        let clients = console.find_clients(name, "addr", settings).await.map_err(unseen)?;
         let listed = summarize_list(Vec::from_iter(BTreeSet::from_iter(clients.own)));
         Ok((!listed.is_empty()).then(|| format!("clients of the pooler {pooler} from {listed}")))
     }
@@ -112,8 +99,24 @@ impl PostgresProvider {
         Ok((has_several_hosts || shares_port).then_some("several processes may serve that address"))
     }
 
+    /// A console that is not set up for Revolve can fail in the same ways as one that is down. Its failure counts as
+    /// permanent if it happens twice, and the pooler responds to an ordinary login in between.
+    async fn open_console_or_diagnose(&self) -> Result<AdminConsole, Fault> {
+        let mut opened = self.open_console().await;
+        if opened.as_ref().is_err_and(|fault| fault.class.is_transient()) && self.is_pooler_up().await {
+            self.is_console_silent.store(false, Ordering::Relaxed);
+            opened = self.open_console().await.map_err(Fault::rejected);
+        }
+        opened?.ok_or_else(|| Fault::rejected(LOCAL_POOLER))
+    }
+
+    async fn is_pooler_up(&self) -> bool {
+        let Ok(Some(connector)) = self.pooler_connector() else { return false };
+        timeout(CONSOLE_TIMEOUT, connector.responds_to(&self.admin.principal)).await.unwrap_or(false)
+    }
+
     /// Returns `None` if no console is declared, or if each consumer runs a pooler of its own.
-    async fn open_console(&self) -> Result<Option<AdminConsole>, Fault> {
+    fn pooler_connector(&self) -> Result<Option<PostgresConnector>, Fault> {
         let settings = self.connector.settings();
         let consumer =
             settings.consumer_settings().map_or_else(|| settings.clone(), |(_, consumer)| consumer);
@@ -121,8 +124,12 @@ impl PostgresProvider {
         if !settings.has_pgbouncer || is_local_to_consumers {
             return Ok(None);
         }
-        let connector =
-            PostgresConnector::new(consumer, ClientCertificate::from_access(&self.admin.material)?.as_ref())?;
+        let certificate = ClientCertificate::from_access(&self.admin.material)?;
+        PostgresConnector::new(consumer, certificate.as_ref()).map(Some)
+    }
+
+    async fn open_console(&self) -> Result<Option<AdminConsole>, Fault> {
+        let Some(connector) = self.pooler_connector()? else { return Ok(None) };
         if !self.is_console_silent.load(Ordering::Relaxed)
             && let Ok(opened) =
                 timeout(CONSOLE_TIMEOUT, connector.open_client(&self.admin, CONSOLE_DATABASE)).await

@@ -122,12 +122,25 @@ impl PostgresConnector {
 
     /// Returns how the server would check the password of `user` in [`Self::test`], if it says so.
     pub async fn ask_method(&self, user: &str) -> Option<(Endpoint, HashedMethod)> {
+        // A failure is ignored here, because the caller then tries a complete login, which reports it.
+        Some((self.settings.endpoint(), self.begin_login(user).await.ok()??))
+    }
+
+    /// Whether the server responds to the start of a login, even if only with an error.
+    pub async fn responds_to(&self, user: &str) -> bool {
+        match self.begin_login(user).await {
+            Ok(_) => true,
+            Err(ConnectError::Postgres(error)) => errors::is_from_server(&error),
+            Err(ConnectError::Timeout | ConnectError::Unresolved(_)) => false,
+        }
+    }
+
+    async fn begin_login(&self, user: &str) -> Result<Option<HashedMethod>, ConnectError> {
         let ask = |address| async move {
             let session = TestSession::connect(address, &self.settings.host, self.tls.clone()).await?;
             session.ask_method(user, &self.settings.consumer_database).await
         };
-        // A failure is ignored here, because the caller then tries a complete login, which reports it.
-        Some((self.settings.endpoint(), self.try_addresses(ask).await.ok()??))
+        self.try_addresses(ask).await
     }
 
     pub async fn probe_in_database(&self, login: &Login, database: &str) -> Probe {

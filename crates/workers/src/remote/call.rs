@@ -1,7 +1,7 @@
 //! The message for one provider call, and its execution on a worker.
 
-use model::resource::target::Target;
-use provider_sdk::{Fault, FaultCause, Material};
+use model::{process::attempt::FailureClass, resource::target::Target};
+use provider_sdk::{Fault, FaultCause, LoginActivity, Material};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{Payload, operations::Operation, wire::SentMaterial};
@@ -25,6 +25,10 @@ pub(super) struct ProviderCall {
     pub(super) target: Target,
     pub(super) access: Option<SentMaterial>,
     pub(super) operation: Operation,
+    /// Whether the node understands the faults that name a place whose clients were not seen. One of release 0.5 or
+    /// earlier does not.
+    #[serde(default)]
+    pub(super) knows_unseen_places: bool,
 }
 
 /// Executes a call against its target, and returns the response for the node.
@@ -57,11 +61,27 @@ impl ProviderCall {
     pub(super) async fn execute(self, tools: &dyn StepTools) -> Result<Payload, Fault> {
         tracing::debug!(target = %self.target.name, "calling");
         let provider = tools.provider(&self.target, self.access.as_ref().map(|access| &access.0))?;
-        Ok(self.operation.run(&*provider).await)
+        let checks_use = matches!(self.operation, Operation::Usage { .. } | Operation::FirstUse { .. });
+        let response = self.operation.run(&*provider).await;
+        if checks_use && !self.knows_unseen_places {
+            return Ok(write(&decode_response(&response).or_else(activity_for_older_node)));
+        }
+        Ok(response)
     }
 
     /// The secrets to redact from messages.
     pub(super) fn secrets(&self) -> Vec<Material> {
         self.access.iter().map(|access| &access.0).chain(self.operation.secrets()).cloned().collect()
+    }
+}
+
+/// Responds as a worker of release 0.5 would. A node of that release would keep the old login because of these faults.
+fn activity_for_older_node(fault: Fault) -> Result<LoginActivity, Fault> {
+    if fault.cause == Some(FaultCause::HiddenClients) {
+        Ok(LoginActivity::Idle)
+    } else if fault.is_partial() && fault.class == FailureClass::Unreachable {
+        Ok(LoginActivity::Unsupported)
+    } else {
+        Err(fault)
     }
 }

@@ -84,7 +84,8 @@ impl RemoteProvider {
     pub(super) async fn call<T: DeserializeOwned>(&self, operation: Operation) -> Result<T, Fault> {
         let changes_target = operation.changes();
         let access = self.access.clone().map(SentMaterial);
-        let call = write(&ProviderCall { target: self.target.clone(), access, operation });
+        let target = self.target.clone();
+        let call = write(&ProviderCall { target, access, operation, knows_unseen_places: true });
         decode_response(&self.relay.call(&self.network, call, changes_target).await?)
     }
 }

@@ -150,7 +150,8 @@ async fn a_call_contains_only_its_own_secrets_and_no_sealed_ones() {
     assert!(sent["target"].take()["admin"].is_null());
     let operation = serde_json::json!({"Probe": {"principal": "app", "material": {"password": "first"}}});
     let access = serde_json::json!({"password": "of-the-admin"});
-    assert_eq!(sent, serde_json::json!({"target": null, "access": access, "operation": operation}));
+    let expected = serde_json::json!({"target": null, "access": access, "operation": operation, "knows_unseen_places": true});
+    assert_eq!(sent, expected);
 }
 
 #[tokio::test]

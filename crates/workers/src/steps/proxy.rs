@@ -237,6 +237,13 @@ async fn is_direct(task: &StepTask) -> bool {
         && consumer_addresses.iter().all(|address| is_server(address) || is_other_family(address))
 }
 
+/// Whether a version has been seen to work at the consumers' address.
+pub(super) fn has_reached_consumer_address(task: &StepTask, rotation: &RotationContext) -> bool {
+    let Some((consumer, _)) = declared_endpoints(task) else { return false };
+    let address = consumer.to_string();
+    rotation.places.values().flatten().any(|it| it.place == address && it.found == PlaceStatus::Works)
+}
+
 /// Returns the consumers' endpoint and those of the servers.
 fn declared_endpoints(task: &StepTask) -> Option<(Endpoint, Vec<Endpoint>)> {
     let target = &task.target;

@@ -9,7 +9,7 @@ use model::{
 };
 use provider_sdk::{Fault, FaultCause, KeyRules, LoginActivity, Provider, ValueOrigin};
 
-use super::{StepTools, done, keys, readers, survivor, wait_for_delay};
+use super::{StepTools, done, keys, proxy, readers, survivor, wait_for_delay};
 use crate::task::{RotationContext, StepTask};
 
 pub(super) async fn watch(
@@ -136,10 +136,7 @@ pub(super) async fn find_old_use(
             result = provider.inspector().logins_since(&version.login, since).await;
         }
         let mut activity = match result {
-            Err(fault)
-                if has_hidden_clients(&fault)
-                    || (is_partial_outage(&fault) && !needs_every_server(rotation)) =>
-            {
+            Err(fault) if may_go_unchecked(task, rotation, &fault) => {
                 outage = Some(fault);
                 continue;
             }
@@ -177,6 +174,15 @@ pub(super) async fn find_old_use(
         )),
         (true, false, None) => done(format!("the target does not report who uses the {ending} version")),
     })
+}
+
+/// Whether the old version may end although `fault` has kept the clients of some place from being seen.
+fn may_go_unchecked(task: &StepTask, rotation: &RotationContext, fault: &Fault) -> bool {
+    if has_hidden_clients(fault) {
+        // An address to which Revolve has no route looks like one that is down.
+        return !fault.class.is_transient() || !proxy::has_reached_consumer_address(task, rotation);
+    }
+    is_partial_outage(fault) && !needs_every_server(rotation)
 }
 
 fn has_hidden_clients(fault: &Fault) -> bool {

@@ -39,8 +39,8 @@ pub enum FaultCause {
     UndeclaredServer,
     /// A store may be left with the user name of one login and the password of another.
     PartialLogin,
-    /// The servers show no use of a login, but Revolve may never see the clients of a further place. This is reported, and
-    /// holds up nothing.
+    /// The servers show no use of a login, but the clients of a further place were not seen. A transient class means that
+    /// the consumers' address is down. With any other class, Revolve may never see them, so nothing waits for that.
     HiddenClients,
     /// A cause that a later release has added.
     #[serde(other)]

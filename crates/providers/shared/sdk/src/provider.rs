@@ -216,12 +216,17 @@ impl LoginActivity {
         }
     }
 
-    /// Adds `gap`, which describes a place whose clients Revolve may never see, to the result at the other places.
-    pub fn with_hidden_clients(result: Result<Self, Fault>, gap: &str) -> Result<Self, Fault> {
+    /// Adds `gap`, which says why the clients of one place were not seen, to the result at the other places.
+    pub fn with_hidden_clients(result: Result<Self, Fault>, gap: Fault) -> Result<Self, Fault> {
+        let gap = gap.with_cause(crate::FaultCause::HiddenClients);
         match result {
-            Ok(Self::Idle) => Err(Fault::unreachable(gap).with_cause(crate::FaultCause::HiddenClients)),
+            Ok(Self::Idle) => Err(gap),
             Ok(activity @ (Self::Active(_) | Self::Unsupported)) => Ok(activity),
-            Err(fault) => Err(fault.with_advice(gap)),
+            // A rotation may go on without a server that is down, which must not end its wait for the gap.
+            Err(fault) if fault.class == FailureClass::Unreachable && gap.class.is_transient() => {
+                Err(gap.with_advice(&fault.message))
+            }
+            Err(fault) => Err(fault.with_advice(&gap.message)),
         }
     }
 }

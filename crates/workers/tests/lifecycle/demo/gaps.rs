@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use model::{
-    process::attempt::{PlaceStatus, Step, StepOutcome},
+    process::attempt::{PlaceObservation, PlaceStatus, Step, StepOutcome},
     resource::target::{SecretPolicy, Target},
     time::Time,
 };
@@ -13,9 +13,11 @@ use provider_sdk::{
     PreflightIssue, Probe, Provider, Requirements, RetireRequest, TargetPlace, Topology, store::Store,
 };
 use secrecy::SecretString;
+use serde_json::{Value, json};
 use workers::{
     RealTools, StepTools,
     placement::StorePlacement,
+    remote::{Payload, handle_call},
     task::{OpenedVersion, RotationContext, StepSubject},
 };
 
@@ -59,6 +61,35 @@ async fn hidden_clients_are_named_and_do_not_keep_the_old_login() {
     context.proof.counts_idle_sessions = true;
     let outcome = perform(Step::Watch, context, TwoPlaces([Probe::Live, Probe::Live])).await;
     assert!(expect_done(&outcome).contains("not checked: the pooler"), "{outcome}");
+}
+
+#[tokio::test]
+async fn a_pooler_that_is_down_keeps_the_old_login_unless_it_was_never_reached() {
+    let fixture = Fixture::new().await;
+    for (found, is_kept) in [(PlaceStatus::Works, true), (PlaceStatus::NotReached, false)] {
+        let test = PlaceObservation::new(fixture.service.address().to_string(), found, String::new());
+        let context = RotationContext { places: [(2, vec![test])].into(), ..retirement() };
+        let task = task(&fixture.target, &fixture.key, Step::Watch, StepSubject::Rotation(context));
+        let target = TwoPlaces([Probe::Live, Probe::Unknown(Fault::unreachable("the pooler is down"))]);
+        let outcome = workers::perform_step(task, Arc::new(target), TIMEOUT).await;
+        assert_eq!(matches!(outcome, StepOutcome::Failed { .. }), is_kept, "{outcome}");
+    }
+}
+
+#[tokio::test]
+async fn a_worker_reports_hidden_clients_only_to_a_node_that_understands_them() {
+    let (fixture, tools) = (Fixture::new().await, TwoPlaces([Probe::Live, Probe::Live]));
+    let respond = async |call: &Value| {
+        let response = handle_call(&Payload::from(serde_json::to_vec(call).unwrap()), &tools).await;
+        serde_json::from_slice::<Value>(&Vec::<u8>::from(response)).unwrap()
+    };
+    let arguments = json!({ "login": { "principal": "app", "material": {} }, "since": 0 });
+    for operation in [json!({ "Usage": arguments }), json!({ "FirstUse": arguments })] {
+        let mut call = json!({ "target": fixture.target, "access": null, "operation": operation });
+        assert_eq!(respond(&call).await, json!({ "Ok": "Unseen" }));
+        call["knows_unseen_places"] = true.into();
+        assert_eq!(respond(&call).await["Err"]["cause"], "HiddenClients");
+    }
 }
 
 fn refused() -> Probe {
@@ -133,7 +164,12 @@ impl Inspector for TwoPlaces {
     }
 
     async fn logins_since(&self, _: &Login, _: Time) -> Result<LoginActivity, Fault> {
-        LoginActivity::with_hidden_clients(Ok(LoginActivity::Idle), "the pooler")
+        let gap = if let Probe::Unknown(fault) = &self.0[1] {
+            fault.clone()
+        } else {
+            Fault::rejected("the pooler")
+        };
+        LoginActivity::with_hidden_clients(Ok(LoginActivity::Idle), gap)
     }
 }
 
