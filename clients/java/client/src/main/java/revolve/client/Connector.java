@@ -17,28 +17,38 @@ import revolve.client.Messages.Login;
 
 /** Opens a pool's physical connections with the current login, and tracks the version that each one uses. */
 final class Connector implements DataSource {
-    private final DataSource driver;
     private final String credential;
     private final Map<Connection, Long> versions = new ConcurrentHashMap<>();
     /** The connections of revoked versions that are not closed yet. */
     private final Set<Connection> revoked = ConcurrentHashMap.newKeySet();
     /** The versions of the connections that are being opened. */
     private final List<Long> opening = new CopyOnWriteArrayList<>();
+    /** Null until the first login has been read, because that can name the database. */
+    private volatile DataSource driver;
     /** Null while the credential has no valid version. */
     private volatile Login current;
     /** False until a login has worked. Only the first one becomes current without being tried. */
     private volatile boolean hasLoggedIn;
 
-    Connector(DataSource driver, String credential, Login login) {
-        this.driver = driver;
+    Connector(String credential) {
         this.credential = credential;
+    }
+
+    void start(DataSource driver, Login login) {
+        this.driver = driver;
         current = login;
+    }
+
+    boolean hasStarted() {
+        return driver != null;
     }
 
     Login requireLogin() throws SQLException {
         var login = current;
         if (login == null) {
-            var message = "`%s` is revoked or on hold [no_secret]; next: revolve credential get %1$s";
+            var message = hasStarted()
+                    ? "`%s` is revoked or on hold [no_secret]; next: revolve credential get %1$s"
+                    : "`%s` has not been read yet [consumer_suspended]; next: revolve consumer list";
             throw new SQLTransientConnectionException(message.formatted(credential), "08004");
         }
         return login;

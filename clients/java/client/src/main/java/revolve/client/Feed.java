@@ -82,6 +82,13 @@ final class Feed {
         return events;
     }
 
+    /** Gives up the position and the unsent receipts, and continues from a snapshot, which may be behind them. */
+    List<Snapshot> restart() throws InterruptedException {
+        var start = transport.tryEachNode(snapshotRequest(), Start.class);
+        unacknowledged.clear();
+        return continueFrom(start);
+    }
+
     void markEnforced(Update update) {
         long first = update.revision();
         int last = unacknowledged.size() - 1;
@@ -163,6 +170,11 @@ final class Feed {
             transport.preferNextNode();
             throw new RevolveException("unreachable", "the node is behind revision " + fetched, "run `revolve doctor`");
         }
+        return continueFrom(start);
+    }
+
+    private List<Snapshot> continueFrom(Start start) {
+        gaps = 0;
         fetched = start.revision();
         subscription = start.subscription();
         return List.of(new Snapshot(fetched, start.versions()));

@@ -22,6 +22,7 @@ import java.util.function.LongPredicate;
 import java.util.function.Predicate;
 import java.util.regex.Pattern;
 import revolve.client.Messages.Event;
+import revolve.client.Messages.Login;
 import revolve.client.Messages.Snapshot;
 
 /**
@@ -38,7 +39,6 @@ public class RevolveDataSource extends HikariDataSource {
     private final String credential;
     private final String instance;
     private final Feed feed;
-    private final long startRevision;
     private final Connector connector;
     private final Thread follower;
 
@@ -49,6 +49,7 @@ public class RevolveDataSource extends HikariDataSource {
     /** Matches the versions that are newer than all in the last snapshot, until the credential has been read again. */
     private LongPredicate isUnlisted = version -> false;
 
+    private long startRevision;
     private long evictedAt = System.nanoTime();
 
     /**
@@ -73,15 +74,10 @@ public class RevolveDataSource extends HikariDataSource {
             throw error;
         }
         try {
-            var login = client.read(credential, Map.of("revolve-starting-instance", this.instance));
             config.copyStateTo(this);
-            if (getJdbcUrl() == null) {
-                setJdbcUrl(targetUrl(login.connection()));
-            }
-            var driver =
-                    new DriverDataSource(getJdbcUrl(), getDriverClassName(), getDataSourceProperties(), null, null);
-            connector = new Connector(driver, credential, login);
+            connector = new Connector(credential);
             setDataSource(connector);
+            readFirstLogin();
         } catch (RuntimeException error) {
             leave();
             throw error;
@@ -91,7 +87,7 @@ public class RevolveDataSource extends HikariDataSource {
         follower.start();
     }
 
-    /** Fails at once while the credential is revoked or on hold. */
+    /** Fails at once while the pool has no valid login. */
     @Override
     public Connection getConnection() throws SQLException {
         connector.requireLogin();
@@ -114,6 +110,25 @@ public class RevolveDataSource extends HikariDataSource {
         leave();
     }
 
+    private void readFirstLogin() {
+        try {
+            startConnector(client.read(credential, Map.of("revolve-starting-instance", instance)));
+        } catch (RevolveException error) {
+            // A suspended consumer must be able to start, because only its acknowledgement ends the suspension.
+            if (!isSuspension(error)) {
+                throw error;
+            }
+        }
+    }
+
+    private void startConnector(Login login) {
+        if (getJdbcUrl() == null) {
+            setJdbcUrl(targetUrl(login.connection()));
+        }
+        var driver = new DriverDataSource(getJdbcUrl(), getDriverClassName(), getDataSourceProperties(), null, null);
+        connector.start(driver, login);
+    }
+
     /** Retries after every error, because an operator can fix even an expired token without a restart. */
     private void follow() {
         var retries = new Retries(client.transport);
@@ -122,7 +137,7 @@ public class RevolveDataSource extends HikariDataSource {
                 try {
                     // Polling goes on while connections drain, so that a long query cannot delay a revocation.
                     int waitSeconds = pending.isEmpty() && !needsLogin ? Feed.POLL_SECONDS : 1;
-                    feed.poll(waitSeconds).forEach(this::observe);
+                    poll(waitSeconds).forEach(this::observe);
                     enforcePending();
                     retries.reset();
                 } catch (SQLException | RuntimeException error) {
@@ -131,6 +146,21 @@ public class RevolveDataSource extends HikariDataSource {
             }
         } catch (InterruptedException closed) {
             Thread.currentThread().interrupt();
+        }
+    }
+
+    private List<? extends Update> poll(int waitSeconds) throws InterruptedException {
+        try {
+            return feed.poll(waitSeconds);
+        } catch (RevolveException error) {
+            if (!error.code().matches("unknown_revision|gap")) {
+                throw error;
+            }
+            // Only the current state matters, and a restored cluster may use the same revisions for other events.
+            var snapshot = feed.restart();
+            pending.clear();
+            startRevision = 0;
+            return snapshot;
         }
     }
 
@@ -172,6 +202,11 @@ public class RevolveDataSource extends HikariDataSource {
                 connector.verifyLogin();
             }
         } catch (SQLException | RevolveException error) {
+            if (isSuspension(error) && !connector.hasStarted()) {
+                // No event about this credential is outstanding, or else the cluster would have allowed the read.
+                acknowledgeIfDrained(update -> true);
+                throw error;
+            }
             acknowledgeIfDrained(RevolveDataSource::isRevocation);
             boolean isTransient = error instanceof RevolveException read && read.isTransient();
             if (!isTransient) {
@@ -180,6 +215,10 @@ public class RevolveDataSource extends HikariDataSource {
             throw error;
         }
         acknowledgeIfDrained(update -> true);
+    }
+
+    private static boolean isSuspension(Exception error) {
+        return error instanceof RevolveException refusal && refusal.code().equals("consumer_suspended");
     }
 
     /** Whether an update only ends access, so that enforcing it needs no working login. */
@@ -191,6 +230,9 @@ public class RevolveDataSource extends HikariDataSource {
         try {
             var login = client.secret(credential);
             revokeUnlisted();
+            if (!connector.hasStarted()) {
+                startConnector(login);
+            }
             connector.switchTo(login);
         } catch (RevolveException error) {
             boolean hasNoSecret = error.code().equals("no_secret");
