@@ -157,6 +157,7 @@ impl Archive {
     }
 
     /// Deletes what no restore to `cutoff` or a later moment needs. `timeline` is the one that a restore would use.
+    /// Also renews the records of takeovers, even if the deletion fails, so that the storage does not expire them.
     pub async fn prune_backups(
         &self,
         state: &State,
@@ -176,7 +177,10 @@ impl Archive {
             Some(None) => false,
             None => true,
         };
-        self.delete(files.iter().filter(is_obsolete).map(|file| file.path(&cluster)).collect()).await
+        let obsolete = files.iter().filter(is_obsolete).map(|file| file.path(&cluster)).collect();
+        let deleted = self.delete(obsolete).await;
+        let renewed = self.renew_takeovers(state).await;
+        deleted.and(renewed)
     }
 
     /// The archived entries of the ledger that continue that of `state`.

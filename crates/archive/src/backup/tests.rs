@@ -315,9 +315,15 @@ async fn the_writer_resets_the_age_of_the_files_that_record_its_takeover() {
     let (archive, roots, restored) = (&timeline.archive, timeline.roots(), timeline.restored(4, hour(5)));
     archive.take_over(&restored, &roots, hour(6)).await.unwrap();
     let path = timeline.writers_file("0000000000000.superseded");
-    fs::File::open(&path).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
-    archive.renew_takeovers(&restored).await.unwrap();
-    assert!(fs::metadata(&path).unwrap().modified().unwrap() > std::time::UNIX_EPOCH);
+    for can_delete in [true, false] {
+        if !can_delete {
+            fs::create_dir(timeline.path(2, 2)).unwrap();
+        }
+        fs::File::open(&path).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+        let pruned = archive.prune_backups(&restored, restored.timeline_id(), hour(9)).await;
+        assert_eq!(pruned.is_ok(), can_delete, "{pruned:?}");
+        assert!(fs::metadata(&path).unwrap().modified().unwrap() > std::time::UNIX_EPOCH);
+    }
     assert!(matches!(timeline.write_head(4).await, Err(HistoryError::Superseded { .. })));
 }
 

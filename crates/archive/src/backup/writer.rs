@@ -168,7 +168,7 @@ impl Archive {
     }
 
     /// Stores the `superseded` files of the other timelines again, which resets their age.
-    pub async fn renew_takeovers(&self, state: &State) -> Result<(), HistoryError> {
+    pub(super) async fn renew_takeovers(&self, state: &State) -> Result<(), HistoryError> {
         let cluster = state.cluster_name();
         let [_, superseded] = self.list_writers(&cluster).await?;
         for timeline in superseded.into_iter().filter(|timeline| *timeline != state.timeline_id()) {

@@ -3,6 +3,8 @@
 
 mod node_archive;
 mod start_check;
+#[cfg(test)]
+mod tests;
 
 use std::{sync::Arc, time::Duration};
 
@@ -396,10 +398,19 @@ async fn next_upkeep(
     // A full backup is verified before the next one, unless that keeps failing.
     let is_unverified = progress.verified.is_none_or(|at| at < full.at || now.since(at) >= VERIFY_INTERVAL);
     if is_full_due && (!is_unverified || progress.upkeep_problem.is_some()) {
-        let CommittedLog { state, applied, .. } = archive.read_log(None).await?;
+        let CommittedLog { state: newest, applied, .. } = archive.read_log(None).await?;
         let (point, root_key) =
-            (state.backup_point(applied), state.active_data_key().and_then(|key| key.root));
-        archive.store_full(state, applied).await?;
+            (newest.backup_point(applied), newest.active_data_key().and_then(|key| key.root));
+        let stored = archive.store_full(newest, applied).await;
+        if matches!(stored, Err(HistoryError::Storage { .. })) {
+            // Pruning may make room for the next attempt. It must keep the recorded backup, even if a failed
+            // upload has left a newer one.
+            let pruned = archive.verify_and_prune(Arc::clone(state), cutoff(now, window).min(full.at)).await;
+            if let Some(damage) = pruned.err().filter(HistoryError::is_damage) {
+                return Err(damage);
+            }
+        }
+        stored?;
         return Ok(Some(BackupStep::FullStored { point, root_key, restarts_log: false }));
     }
     if !is_unverified && progress.upkeep_problem.is_none() {

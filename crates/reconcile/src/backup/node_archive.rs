@@ -8,6 +8,7 @@ use archive::{
 };
 use cluster::{Cluster, CommittedLog, LoggedCommand};
 use futures::future::BoxFuture;
+use history::{ChainEntry, SegmentLog};
 use model::{State, command::Tick, level::Level, name::NodeId, time::Time};
 use node::{consensus::fence::OutdatedCopyFence, keys::Keyring};
 use tokio::{sync::Mutex, task::spawn_blocking, time::Instant};
@@ -267,6 +268,8 @@ impl BackupArchive for NodeArchive {
             self.open_session(&mut *self.session.lock().await).await?;
             // The session is unlocked during this upload, so that log files can be stored meanwhile.
             let (history, root) = (self.cluster.history(), self.root_key(&state)?);
+            warn_of_missing_entries(&history.audit, &state);
+            warn_of_missing_entries(&history.ledger, &state);
             let stored = self.archive.store_full(Arc::clone(&state), applied, &history, root).await;
             let mut slot = self.session.lock().await;
             let session = self.open_session(&mut slot).await?;
@@ -316,8 +319,22 @@ impl BackupArchive for NodeArchive {
             spawn_blocking(move || listing.verify(&point).map(drop))
                 .await
                 .map_err(|error| self.failure(&error))??;
-            self.archive.prune_backups(&state, timeline, cutoff).await?;
-            self.archive.renew_takeovers(&state).await
+            self.archive.prune_backups(&state, timeline, cutoff).await
         })
+    }
+}
+
+/// A full backup does not wait for these entries, because they may be on a node that never returns, and
+/// rotations may be waiting for the backup. The state that it holds is complete without them.
+fn warn_of_missing_entries<E: ChainEntry>(log: &SegmentLog<E>, state: &State) {
+    let archived = state.archive_progress(E::KIND).head.sequence;
+    let gaps = log.missing(state.chain_head(E::KIND).sequence);
+    if let Some(gap) = gaps.iter().find(|gap| *gap.end() > archived) {
+        tracing::warn!(
+            from = gap.start(),
+            to = gap.end(),
+            "the full backup lacks entries of the {} that this node is still fetching",
+            E::KIND
+        );
     }
 }
