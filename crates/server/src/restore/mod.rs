@@ -208,10 +208,12 @@ fn newer_archive(plan: &RestorePlan<'_>, backup: &State, unused: &mut Vec<String
         unconfirmed.is_some_and(|restore| state.ledger_head().sequence > restore.ledger.sequence)
     };
     let archived = plan.access.rebuild(Some(backup.cluster_name()), None);
-    archived
-        .map_err(|error| unused.push(error.to_string()))
-        .ok()
-        .filter(|it| recency(&it.replay.state) > recency(backup) || has_run_on(&it.replay.state))
+    let archived = archived.map_err(|error| unused.push(error.to_string())).ok()?;
+    // The part after the damage may be newer than the file and its ledgers.
+    unused.extend(archived.damage.as_ref().map(ToString::to_string));
+    let state = &archived.replay.state;
+    let is_newer = recency(state) > recency(backup) || has_run_on(state);
+    is_newer.then_some(archived)
 }
 
 /// Collects the secrets that the backup file lacks. Nothing else is taken from the other sources, because the operator

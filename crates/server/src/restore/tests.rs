@@ -227,6 +227,30 @@ fn restores_from_one_file_get_different_timelines_although_the_clock_is_behind()
 }
 
 #[test]
+fn a_restore_from_a_file_reports_an_archive_that_is_missing_or_damaged() {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let _context = runtime.enter();
+    let fixture = RestoreFixture::without_credentials();
+    let (ledgers, state) = ([fixture.export("empty.ledger")], fixture.cluster.local());
+    let location = Some(fixture.path("archive").display().to_string());
+    let config = archive::HistoryConfig { archive: location, ..archive::HistoryConfig::default() };
+    let archive = Arc::new(archive::Archive::from_config(&config).unwrap().unwrap());
+    let unused_sources = || {
+        let mut plan = fixture.plan(state.now(), &ledgers);
+        plan.access.archive = Some(Arc::clone(&archive));
+        restore(&plan).unwrap().unused_sources.join("; ")
+    };
+    assert!(unused_sources().contains("cannot be used"));
+
+    fs::create_dir(fixture.path("archive")).unwrap();
+    let (root, history) = (Arc::new(fixture.root.clone()), history::History::default());
+    runtime.block_on(archive.store_full(Arc::clone(&state), 1, &history, Arc::clone(&root))).unwrap();
+    assert_eq!(unused_sources(), "");
+    runtime.block_on(archive.store_log(&state, (5, 6), Vec::new(), root)).unwrap();
+    assert_eq!(unused_sources(), "the archive lacks the log after entry 1");
+}
+
+#[test]
 fn unconfirmed_restores_get_different_timelines_although_the_clock_is_behind() {
     let fixture = RestoreFixture::with_credentials();
     let (ledgers, now) = ([fixture.export("ledger")], fixture.cluster.local().now());
