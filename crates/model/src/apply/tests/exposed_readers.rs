@@ -2,12 +2,13 @@
 
 use super::{
     incident::report,
-    machine::{Machine, consumer, name},
-    overlap_watch::{acknowledge, idle, in_overlap_of, in_use, watch_for, with_store},
+    machine::{Machine, consumer, name, schedule},
+    overlap_watch::{acknowledge, findings, idle, in_overlap_of, in_use, watch_for, with_store},
 };
 use crate::{
-    command::{RaiseLevel, RecordDeparture, RecordSecretRead},
+    command::{RaiseLevel, RecordDeparture, RecordSecretRead, WaiveReceipt},
     features::leaks::fingerprint::LeakSubject,
+    finding::Kind,
     level::Level,
     process::{
         attempt::Step,
@@ -69,6 +70,45 @@ fn a_person_who_has_left_before_level_6_cannot_hold_up_a_running_rotation() {
     machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
     watch_for(&mut machine, id, Span::hours(10), &in_use());
     assert_eq!(machine.stage(id), RotationStage::Retire);
+}
+
+#[test]
+fn a_session_of_a_person_who_has_left_ends_at_the_deadline_unless_a_consumer_is_awaited() {
+    for action in [OverlapEndAction::Hold, OverlapEndAction::Abort] {
+        for edge in ["absent", "switched", "waived", "late", "late and waived", "silent"] {
+            let mut machine = Machine::alternating();
+            machine.ok(RaiseLevel { to: Level::NEWEST });
+            let mut nightly = schedule("nightly", "orders-db");
+            (nightly.policy.on_overlap_end, nightly.policy.overlap_max) = (action, Span::hours(1));
+            machine.ok(nightly);
+            if matches!(edge, "switched" | "waived" | "silent") {
+                machine.ok(consumer("edge", true));
+            }
+            let (credential, address) = (name("orders-db"), String::new());
+            machine.ok_by("ada", RecordSecretRead { credential, version: 1, reader: None, address });
+            machine.ok(RecordDeparture { owner: "ada".into(), has_left: true, reason: "left".into() });
+            let id = machine.credential().rotation.unwrap();
+            machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
+            if edge == "switched" {
+                acknowledge(&mut machine, id);
+            }
+            if edge.starts_with("late") {
+                machine.ok(consumer("edge", true));
+            }
+            if edge.ends_with("waived") {
+                let (consumer, reason) = (name("edge"), "it was restarted".into());
+                machine.ok(WaiveReceipt { consumer, revision: 0, reason, lasts: Span::days(7) });
+            }
+            watch_for(&mut machine, id, Span::minutes(59), &in_use());
+            assert_eq!(machine.stage(id), RotationStage::Drain, "{action:?}, {edge}");
+            watch_for(&mut machine, id, Span::minutes(2), &in_use());
+            let has_ended = machine.stage(id) == RotationStage::Retire;
+            assert_eq!(has_ended, edge != "silent", "{action:?}, {edge}");
+            if has_ended {
+                assert!(findings(&machine, Kind::OldLoginUsed).contains("shop-web"), "{action:?}, {edge}");
+            }
+        }
+    }
 }
 
 #[test]

@@ -96,7 +96,7 @@ pub(super) fn watch_for(machine: &mut Machine, id: RotationId, span: Span, outco
     count
 }
 
-fn findings(machine: &Machine, kind: Kind) -> String {
+pub(super) fn findings(machine: &Machine, kind: Kind) -> String {
     let found =
         machine.state.findings_of_kinds([kind], &Default::default(), machine.now, &Default::default());
     found.into_iter().map(|finding| finding.text).collect()

@@ -202,12 +202,14 @@ impl State {
         }
     }
 
-    /// An exposed value must not stay valid merely because someone keeps using it.
+    /// An exposed value must not stay valid merely because someone keeps using it. Only a required consumer that has not
+    /// switched leaves the decision to the policy.
     fn must_end_at_deadline(&self, rotation: &Rotation) -> bool {
         if self.level() < Level::SIXTH {
             return false;
         }
-        rotation.replaces_exposed_value() && self.is_timed_overlap(rotation)
+        rotation.replaces_exposed_value()
+            && (self.is_timed_overlap(rotation) || self.awaited_consumers(rotation).next().is_none())
     }
 
     /// Advances a rotation that waits for consumers, if it can.
@@ -269,7 +271,8 @@ impl State {
         };
         let note = self.add_unknown_replicas(rotation, note);
         let (rotation, before) = (rotation.clone(), self.content_digest());
-        if is_timed && is_use_seen && event == RotationEvent::Drained {
+        let has_no_consumer_to_report = is_timed || self.must_end_at_deadline(&rotation);
+        if has_no_consumer_to_report && is_use_seen && event == RotationEvent::Drained {
             self.report_ended_in_use(&rotation);
         }
         self.leave_overlap(rotation, event, &note, before);
