@@ -37,6 +37,7 @@ mod restored;
 mod revert;
 mod scheduled;
 mod stores;
+mod takeover;
 mod transitions;
 mod untouched;
 mod watch;

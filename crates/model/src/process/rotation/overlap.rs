@@ -3,8 +3,8 @@
 //! - The overlap does not end before its minimum has passed, or while a consumer job still needs it.
 //! - It ends early once every required consumer has acknowledged. From feature level 3 on, the target is first watched
 //!   for use of the old version. A version that was seen in use must then stay idle for the quiet period.
-//! - From level 2 on, it normally runs its full length if there is no required consumer. The next rotation may take
-//!   over such an overlap, and then retires the old version first. From level 5 on, the overlap of an abort also runs
+//! - From level 2 on, it normally runs its full length if there is no required consumer. The next rotation may
+//!   [take over](super::takeover) such an overlap. From level 5 on, the overlap of an abort also runs
 //!   its full length if a gate or a store's reader may be using the aborted version without having acknowledged it.
 //! - From level 6 on, it also runs its full length while [a lost instance](crate::feed::lost_instance) or
 //!   [an unnamed replica](crate::feed::unnamed_streams) may use the old version, unless that version is exposed. A
@@ -24,23 +24,10 @@ use crate::{
     level::Level,
     name::{CredentialName, RotationId},
     note::{Note, note},
-    process::{
-        attempt::Job,
-        rotation::{
-            DeliveryCheck, Rotation, RotationCause, RotationEvent, RotationOrder, RotationStage, transition,
-        },
-    },
-    resource::{
-        consumer::Consumer,
-        credential::Credential,
-        schedule::{OverlapEndAction, RotationPolicy},
-    },
-    state::Timer,
+    process::rotation::{DeliveryCheck, Rotation, RotationEvent, RotationStage, transition},
+    resource::{consumer::Consumer, credential::Credential, schedule::OverlapEndAction},
     time::{Span, Time},
 };
-
-/// How long AWS's caching clients and the External Secrets Operator keep a secret by default.
-const READER_CACHE_TIME: Span = Span::hours(1);
 
 impl State {
     pub(crate) fn overlap_min_of(&self, credential: &CredentialName) -> Span {
@@ -398,7 +385,7 @@ impl State {
     }
 
     /// Whether the overlap runs its full length because some applications have no consumer that acknowledges for them.
-    fn runs_full_overlap(&self, rotation: &Rotation) -> bool {
+    pub(super) fn runs_full_overlap(&self, rotation: &Rotation) -> bool {
         let Some(credential) = self.credentials().get(&rotation.credential) else { return false };
         if !self.has_plain_overlap(credential, rotation) {
             false
@@ -446,110 +433,6 @@ impl State {
         credential.strategy.has_overlap()
             && rotation.ring.is_none()
             && !self.has_served_certificate(&credential.name)
-    }
-
-    /// Starts the next rotation of a credential. If the previous one is only waiting for its overlap to expire, the new
-    /// rotation takes over its old version and retires that first.
-    pub(crate) fn start_next_rotation(
-        &mut self,
-        credential: &CredentialName,
-        cause: RotationCause,
-        policy: RotationPolicy,
-    ) -> RotationId {
-        if let Some(waiting) = self.rotation_kept_for_lost_value(credential).cloned() {
-            return self.overtake(waiting, cause, policy);
-        }
-        let in_use = self.open_rotation_of(credential).filter(|it| it.is_seen_in_use()).cloned();
-        if let Some(previous) = in_use {
-            self.report_ended_in_use(&previous);
-        }
-        let Some(retiring) = self.close_overlap(credential, note!(EndedByNextRotation)) else {
-            return self.start_rotation(credential, cause, RotationOrder::OverlapFirst, policy);
-        };
-        let id = self.start_rotation(credential, cause, RotationOrder::RevokeFirst, policy);
-        self.write_with_timer(Timer::Job(Job::Rotation(id)), |state| {
-            state.rotation.rotations.update(&id, |rotation| rotation.retiring = retiring)
-        });
-        id
-    }
-
-    /// Settles a rotation that is only waiting for its overlap to expire. Returns the versions left to retire.
-    pub(crate) fn close_overlap(&mut self, credential: &CredentialName, note: Note) -> Option<Vec<u32>> {
-        let last = self.credentials().get(credential)?.rotation?;
-        let mut rotation = self.rotations().get(&last)?.clone();
-        let retiring = std::mem::take(&mut rotation.retiring);
-        if std::mem::take(&mut rotation.watch).is_active {
-            rotation.progress.cancel_attempt();
-            rotation.used_by.clear();
-        }
-        self.add_history_entry(&mut rotation, note);
-        for stage in
-            [RotationStage::Drain, RotationStage::Retire, RotationStage::Sever, RotationStage::ProveRefused]
-        {
-            rotation.completed_stages = rotation.completed_stages.with(stage);
-        }
-        (rotation.stage, rotation.ended, rotation.held_until) =
-            (RotationStage::Settled, Some(self.now()), None);
-        if rotation.is_reverted() {
-            rotation.finish_reverse_overlap();
-        }
-        self.set_open_rotation(credential, None);
-        self.write_rotation(rotation);
-        self.prune_finished_rotations(credential);
-        Some(retiring)
-    }
-
-    /// The credential's rotation and a time, if readers of its stores may have the old version cached until then. Such a
-    /// reader may connect too briefly to be seen at the target, so a check there cannot justify ending the overlap early.
-    pub(super) fn overlap_needed_for_caches(&self, credential: &CredentialName) -> Option<(&Rotation, Time)> {
-        let rotation = self.open_rotation_of(credential)?;
-        let deadline = rotation.drain_until?;
-        let start = Time(deadline.0.saturating_sub(rotation.policy.overlap_max.0));
-        let until = start.plus(READER_CACHE_TIME).min(deadline);
-        let is_needed = until > self.now()
-            && self.must_confirm_stores(rotation)
-            && self.can_take_over_overlap(rotation)
-            && self.rotation_kept_for_lost_value(credential).is_none();
-        is_needed.then_some((rotation, until))
-    }
-
-    /// The rotation that prevents another rotation of `credential` from starting.
-    #[must_use]
-    pub fn blocking_rotation(&self, credential: &CredentialName) -> Option<RotationId> {
-        if self.rotation_kept_for_lost_value(credential).is_some() {
-            return None;
-        }
-        let rotation = self.open_rotation_of(credential)?;
-        let may_have_old_version_users = rotation.is_seen_in_use()
-            || self.keeps_optional_instances_waiting(rotation)
-            || self.late_consumer_blocking_takeover(rotation).is_some()
-            || rotation.readers.store_change.is_some()
-            || rotation.readers.store_repairs > 0;
-        if may_have_old_version_users { Some(rotation.id) } else { self.unfinished_rotation(credential) }
-    }
-
-    pub(crate) fn open_rotation_of(&self, credential: &CredentialName) -> Option<&Rotation> {
-        self.rotations().get(&self.credentials().get(credential)?.rotation?)
-    }
-
-    /// The credential's rotation, unless only a timed overlap is left of it.
-    pub(crate) fn unfinished_rotation(&self, credential: &CredentialName) -> Option<RotationId> {
-        let id = self.credentials().get(credential)?.rotation?;
-        let rotation = self.rotations().get(&id)?;
-        (!self.can_take_over_overlap(rotation)).then_some(id)
-    }
-
-    /// Whether the overlap only waits to expire, so that the next rotation can take it over.
-    fn can_take_over_overlap(&self, rotation: &Rotation) -> bool {
-        if self.level() < Level::SECOND {
-            return false;
-        }
-        rotation.stage == RotationStage::Drain
-            && rotation.held_until.is_none()
-            && rotation.job_wait_until.is_none()
-            && self.blocking_hold(rotation).is_none()
-            && self.runs_full_overlap(rotation)
-            && self.awaited_consumers(rotation).next().is_none()
     }
 
     /// Rechecks every rotation that waits for consumers.
