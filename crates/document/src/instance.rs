@@ -43,6 +43,7 @@ const fn describe_health(health: InstanceHealth) -> (&'static str, Tone) {
         InstanceHealth::Unknown => ("not known to serve", Tone::Plain),
         InstanceHealth::Starting => ("starting", Tone::Plain),
         InstanceHealth::Serving => ("serving", Tone::Good),
+        InstanceHealth::UpToDate => ("up to date", Tone::Plain),
         InstanceHealth::Restarting => ("restarting", Tone::Plain),
         InstanceHealth::Down => ("down", Tone::Bad),
     }

@@ -104,6 +104,8 @@ pub(super) fn render_instances(request: &PageRequest, state: &State, consumer: &
     instances.sort_by_key(|instance| (instance.tone != Tone::Bad, instance.tone != Tone::Warn));
     let serving = instances.iter().filter(|instance| instance.tone == Tone::Good).count();
     let expected = instances.len().max(consumer.instances as usize);
+    // A count would suggest that the instances which do not report their state are down.
+    let has_count = !instances.is_empty() && instances.iter().all(|it| it.row.status.program != 0);
     let has_details =
         instances.iter().any(|instance| instance.is_waiting || !instance.row.problem.is_empty());
     let headers =
@@ -114,7 +116,7 @@ pub(super) fn render_instances(request: &PageRequest, state: &State, consumer: &
     html! {
         h2 #instances {
             "Instances"
-            @if state.has_restart_budget() && !instances.is_empty() { " " small { (serving) " of " (expected) " serving" } }
+            @if has_count { " " small { (serving) " of " (expected) " serving" } }
         }
         @if instances.is_empty() { p { "No instance is connected." } }
         @else { (list_table("Instances", &headers.collect::<Vec<_>>(), &rows)) }

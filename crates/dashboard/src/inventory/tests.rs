@@ -341,6 +341,46 @@ async fn the_api_and_the_pages_agree_on_the_health_of_an_application() {
 }
 
 #[tokio::test]
+async fn only_an_instance_that_reports_its_state_is_shown_as_serving() {
+    use model::{
+        command::{ConnectInstance, ReportInstance, ReportInstanceState},
+        features::consumer_health::ConsumerHealth,
+        feed::budget::{InstanceConnection, InstanceState, StateReport},
+    };
+
+    for (program, label) in [(0, "up to date"), (1, "serving")] {
+        let fleet = Fleet::start();
+        fleet.consumer("web", Subscription { all: true, ..Subscription::default() });
+        let reader = ReportInstance {
+            consumer: "web".parse().unwrap(),
+            instance: "a".into(),
+            credentials: Vec::new(),
+        };
+        let connection = InstanceConnection::Stream(1);
+        fleet.apply(ConnectInstance { reader, connection, program, replays_feed: true });
+        if program != 0 {
+            let sequence = fleet.node.cluster.local().instances().values().next().unwrap().status.sequence;
+            fleet.apply(ReportInstanceState {
+                consumer: "web".parse().unwrap(),
+                instance: "a".into(),
+                report: StateReport { sequence, state: InstanceState::Serving, wants_restart: false },
+                versions: Default::default(),
+                problem: String::new(),
+                listens: false,
+            });
+        }
+        let page = fleet.read("auditor", "/ui/consumers/web").await;
+        let row = page.split_once("id=\"instance-a\"").unwrap().1.split_once("</tr>").unwrap().0;
+        assert!(row.contains(label), "{row}");
+        assert_eq!(page.contains(" of 1 serving"), program != 0, "{page}");
+        let state = fleet.node.cluster.local();
+        let consumer = state.consumers().values().find(|it| it.name.as_str() == "web").unwrap();
+        let health = ConsumerHealth::of_consumer(&state, consumer, fleet.node.cluster.now());
+        assert_eq!(health, ConsumerHealth::UpToDate);
+    }
+}
+
+#[tokio::test]
 async fn a_second_approver_sees_who_already_approved() {
     let fleet = Fleet::start();
     let request_form =

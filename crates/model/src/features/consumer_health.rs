@@ -90,7 +90,7 @@ impl ConsumerHealth {
             | InstanceHealth::Unknown
             | InstanceHealth::Starting
             | InstanceHealth::Restarting => Some(Self::Connected),
-            InstanceHealth::Serving => Some(Self::UpToDate),
+            InstanceHealth::Serving | InstanceHealth::UpToDate => Some(Self::UpToDate),
             InstanceHealth::Stopped => None,
         });
         let running = state.running_instances(&consumer.name).count();
@@ -111,6 +111,8 @@ pub enum InstanceHealth {
     Unknown,
     Starting,
     Serving,
+    /// It has nothing left to acknowledge, but does not report whether its application works.
+    UpToDate,
     Restarting,
     Down,
 }
@@ -125,6 +127,8 @@ impl InstanceHealth {
             _ if is_disconnected(status, now) => Self::Disconnected,
             InstanceState::Unknown => Self::Unknown,
             InstanceState::Starting => Self::Starting,
+            // An older agent has no program either, but asks for a turn only while its application works.
+            InstanceState::Serving if status.program == 0 && !status.is_waiting => Self::UpToDate,
             InstanceState::Serving => Self::Serving,
             InstanceState::Restarting => Self::Restarting,
             InstanceState::Down => Self::Down,
