@@ -12,7 +12,7 @@ use provider_sdk::{
     params::{KindDescription, Param, ParamError, ParamType, Params},
     secret::PASSWORD,
     target::{StrategyError, TargetKind, invalid_target_fault},
-    values::{DATABASE, OVERLAP, PORT, VALUE, ValueSettings},
+    values::{DATABASE, GENERIC_REMAINING_ACCESS, OVERLAP, PORT, VALUE, ValueSettings},
 };
 use secrecy::{ExposeSecret as _, SecretString};
 use serde::Deserialize;
@@ -70,6 +70,10 @@ impl TargetKind for Exec {
 
     fn key_rules(&self, target: &Target) -> KeyRules {
         value_settings(target).generic_key_rules()
+    }
+
+    fn remaining_access(&self) -> Option<&'static str> {
+        Some(GENERIC_REMAINING_ACCESS)
     }
 
     fn address(&self, target: &Target) -> Result<TargetAddress, ParamError> {

@@ -27,7 +27,8 @@ use provider_sdk::{
     target::{StrategyError, TargetKind, invalid_target_fault},
     tls::{CA_CERT, CA_FILE, TrustedCa, client_config_with},
     values::{
-        DATABASE, NOT_FOUND_CAUSES, OVERLAP, PORT, VALUE, ValueSettings, explain_not_found, protect_access,
+        DATABASE, GENERIC_REMAINING_ACCESS, NOT_FOUND_CAUSES, OVERLAP, PORT, VALUE, ValueSettings,
+        explain_not_found, protect_access,
     },
 };
 use requests::{RequestSpec, RequestSpecs};
@@ -85,6 +86,10 @@ impl TargetKind for HttpTarget {
 
     fn key_rules(&self, target: &Target) -> KeyRules {
         value_settings(target).generic_key_rules()
+    }
+
+    fn remaining_access(&self) -> Option<&'static str> {
+        Some(GENERIC_REMAINING_ACCESS)
     }
 
     fn address(&self, target: &Target) -> Result<TargetAddress, ParamError> {

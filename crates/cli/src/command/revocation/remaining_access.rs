@@ -86,6 +86,7 @@ mod tests {
             ("postgres", None),
             ("rabbitmq", Some("rabbit_auth_backend_cache")),
             ("ldap", Some("Kerberos")),
+            ("http", Some("cached login, session or token")),
             ("vault-approle-secret-id", Some("session or token")),
             ("of-a-later-release", Some("may be unable to")),
         ] {

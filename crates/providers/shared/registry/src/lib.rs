@@ -104,6 +104,8 @@ mod tests {
         let expected = BTreeMap::from([
             ("acme", "OCSP"),
             ("aws-iam", "temporary credentials"),
+            ("exec", "cached login"),
+            ("http", "cached login"),
             ("kafka", "delegation tokens"),
             ("ldap", "Kerberos"),
             ("rabbitmq", "rabbit_auth_backend_cache"),
@@ -111,8 +113,7 @@ mod tests {
             ("ssh", "other account"),
             ("vault-pki", "OCSP"),
         ]);
-        let without_note =
-            ["demo", "exec", "http", "manual", "mongodb", "mysql", "postgres", "redis", "trust-bundle"];
+        let without_note = ["demo", "manual", "mongodb", "mysql", "postgres", "redis", "trust-bundle"];
         for kind in target::target_kinds() {
             let (name, access) = (kind.description().name, kind.remaining_access());
             if without_note.contains(&name) {

@@ -12,6 +12,10 @@ use crate::{
     target::StrategyError,
 };
 
+/// What may remain of a revoked value at an `exec` or `http` target, which cannot declare how long its service caches one.
+pub const GENERIC_REMAINING_ACCESS: &str =
+    "a cached login, session or token can outlive the value; end those at the target";
+
 pub const VALUE: Param = Param::default(
     "value",
     ParamType::OneOf(&["generated", "issued"]),
