@@ -25,6 +25,8 @@ const REACH: &str = "WITH reach AS MATERIALIZED (SELECT role.oid, role.rolname::
 const MAX_DATABASES: usize = 20;
 const DEFINER_WARNING: &str = "A `SECURITY DEFINER` function that you create keeps running with the role's privileges after the \
     grant, so someone will have to review it. Run `SET ROLE` first if new tables need the role's default privileges";
+const ROW_SECURITY_GAP: &str =
+    "whether a restrictive policy was dropped, or row security was disabled on a table without policies";
 
 /// What the role can do at the whole server.
 struct RoleAbilities {
@@ -153,7 +155,9 @@ async fn read_abilities(
                         AND has_schema_privilege(reach.oid, pronamespace, 'USAGE')) ORDER BY 1 LIMIT 3), \
             EXISTS (SELECT FROM reach WHERE name = 'pg_read_all_data'), \
             EXISTS (SELECT FROM pg_namespace, aclexplode(nullif(nspacl, '{{}}')) AS item \
-                WHERE item.privilege_type = 'CREATE' AND item.grantee IN (SELECT reach.oid FROM reach))"
+                WHERE item.privilege_type = 'CREATE' AND item.grantee IN (SELECT reach.oid FROM reach)), \
+            $3 AND EXISTS (SELECT FROM reach JOIN pg_shdepend ON refclassid = 'pg_authid'::regclass \
+                AND refobjid = reach.oid AND deptype = 'o' AND classid = 'pg_class'::regclass WHERE NOT is_temporary)"
     );
     let rows = query(client, &text, &[&role, &user, &is_thorough]).await?;
     let row = rows.first().ok_or_else(|| Fault::retryable("the server returned no row"))?;
@@ -168,6 +172,10 @@ async fn read_abilities(
     }
     if row.get(5) {
         gaps.push("whether the password hashes were read, which `pg_read_all_data` allows".to_owned());
+    }
+    // Only a table's owner can do either. Both remove a fact, and a comparison finds only new ones.
+    if row.get(7) {
+        gaps.push(ROW_SECURITY_GAP.to_owned());
     }
     Ok(RoleAbilities {
         logins,

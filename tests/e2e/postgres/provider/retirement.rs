@@ -95,6 +95,29 @@ async fn lease_that_may_create_its_first_object_is_warned_about_definers() {
 }
 
 #[tokio::test]
+async fn grant_of_a_role_that_owns_a_table_names_the_unseen_changes_of_row_security() {
+    let stage = ProviderFixture::new().await;
+    let admin = stage.postgres.admin().await;
+    for (statements, is_thorough, is_named) in [
+        ("CREATE TABLE salaries (); GRANT SELECT ON salaries TO orders", true, false),
+        ("ALTER TABLE salaries OWNER TO orders", true, true),
+        ("SELECT 1", false, false),
+    ] {
+        admin.batch_execute(statements).await.unwrap();
+        let query = AccessQuery {
+            principal: "revolve_bg_1_x".into(),
+            role: "orders".into(),
+            is_thorough,
+            has_ended: false,
+            since: None,
+        };
+        let report = stage.provider().temporary_users().report_access(&query).await.unwrap().unwrap();
+        let has_gap = report.gaps.iter().any(|gap| gap.contains("restrictive policy"));
+        assert_eq!(has_gap, is_named, "{statements}");
+    }
+}
+
+#[tokio::test]
 async fn open_transaction_does_not_block_retirement() {
     let stage = ProviderFixture::new().await;
     let run = stage.alternating_rotation();
