@@ -1,5 +1,6 @@
 //! Runs a credential's whole lifecycle against the demo service, task by task, over real TCP.
 
+mod failing_stores;
 mod gaps;
 mod messages;
 

@@ -3,7 +3,7 @@
 use super::{
     Machine,
     instances::Rollout,
-    machine::{alternating, consumer, credential, revoke, schedule},
+    machine::{alternating, consumer, credential, overlapping, revoke, schedule, single},
     name,
 };
 use crate::{
@@ -15,13 +15,14 @@ use crate::{
         ReasonCode, RevocationSubject,
     },
     level::Level,
+    name::RotationId,
     outcome::CommandEffect,
     process::{
-        attempt::Step,
+        attempt::{FailureClass, Job, Step, StepFailure, StepOutcome},
         rotation::{RotationCause, RotationStage},
     },
     resource::{
-        credential::{SecretPlacement, VersionState},
+        credential::{SecretPlacement, Strategy, VersionState},
         schedule::OverlapEndAction,
     },
     time::Span,
@@ -227,6 +228,55 @@ fn a_departure_during_an_abort_is_followed_by_a_rotation_and_spares_the_readers_
             machine.ok(AbortRotation { id, reason: "not now".into() });
             machine.run(id);
             assert_eq!(machine.credential().rotation, None, "a later abort stands: {case}");
+        }
+    }
+}
+
+/// A published rotation with a store and a consumer, after an abort whose rollback has failed twice.
+fn failing_rollback(strategy: Strategy, level: Level, failure: StepFailure) -> (Machine, RotationId) {
+    let mut machine = Machine::with_credential(strategy.clone());
+    machine.ok(RaiseLevel { to: level });
+    machine.ok(PutStore { name: name("kv"), kind: "vault".into(), params: [].into(), access: None });
+    let stores = vec![SecretPlacement { store: name("kv"), path: "orders".into(), keys: [].into() }];
+    machine.ok(PutCredential { stores, ..credential("orders-db", strategy) });
+    let id = machine.trigger();
+    machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify]);
+    machine.ok(consumer("edge", true));
+    machine.perform(id, &[Step::Publish]);
+    machine.ok(AbortRotation { id, reason: "errors".into() });
+    let outcome = StepOutcome::Failed { failure, retry_after: Span(0) }.downgrade_to(level);
+    for _ in 0..2 {
+        machine.attempt(Job::Rotation(id), Step::Rollback, outcome.clone());
+        machine.wait_for_retry(id);
+    }
+    (machine, id)
+}
+
+fn store_failure(class: FailureClass) -> StepFailure {
+    StepFailure { is_at_store: true, ..StepFailure::new(class, "it is broken".into()) }
+}
+
+#[test]
+fn consumers_are_served_a_version_that_works_while_a_rollback_waits_for_a_store() {
+    for strategy in [single(), overlapping(), alternating()] {
+        for (level, failure) in [
+            (Level::SIXTH, store_failure(FailureClass::Unreachable)),
+            (Level::SIXTH, store_failure(FailureClass::RejectedByTarget)),
+            (Level::SIXTH, StepFailure::new(FailureClass::Unreachable, "the target is down".into())),
+            (Level::FIFTH, store_failure(FailureClass::Unreachable)),
+        ] {
+            let case = format!("{strategy:?}, {level:?}, {failure:?}");
+            // With one user, the rollback has overwritten the new password before it reaches a store.
+            let is_restored = !strategy.has_overlap() && failure.is_at_store && level == Level::SIXTH;
+            let (mut machine, id) = failing_rollback(strategy.clone(), level, failure);
+            let announcements = machine.feed().into_iter().filter(|it| *it == CredentialRestored).count();
+            assert_eq!(
+                (machine.stage(id), machine.credential().current, announcements),
+                (RotationStage::Rollback, Some(if is_restored { 1 } else { 2 }), usize::from(is_restored)),
+                "{case}"
+            );
+            machine.perform(id, &[Step::Rollback]);
+            assert_eq!(machine.credential().current, Some(1), "{case}");
         }
     }
 }
