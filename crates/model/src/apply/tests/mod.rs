@@ -25,6 +25,7 @@ mod envelope;
 mod evidence;
 mod expiry;
 mod exposed_readers;
+mod exposed_value;
 mod feed;
 mod findings;
 mod fingerprint;
