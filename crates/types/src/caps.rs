@@ -71,6 +71,8 @@ pub const SIGNED_TOKEN_LIFETIME_MAX: Span = Span::days(400);
 pub const JWKS_MAX_AGE_MAX: Span = Span::days(7);
 /// The shortest time between a run of a schedule and an early one.
 pub const EARLY_RUN_GAP: Span = Span::seconds(10);
+/// The longest time until the stopped renewal of an expired value is resumed.
+pub const STOPPED_RENEWAL_PAUSE: Span = Span::hours(1);
 /// How long before its expiry a key becomes a finding, if no rotation will replace it in time.
 pub const KEY_EXPIRY_WARNING: Span = Span::days(14);
 /// How long before a key's expiry its finding becomes critical. A quarter of the key's lifetime applies if that is less.

@@ -274,6 +274,33 @@ fn a_quarantined_rotation_resumes_for_a_renewal_and_then_does_not_give_up() {
     assert_eq!(severities(&machine), []);
 }
 
+#[test]
+fn a_renewal_that_stops_far_beyond_the_expiry_resumes_within_an_hour() {
+    for (level, is_certificate, resumes_at) in [
+        (Level::FIFTH, false, REGULAR),
+        (Level::FIFTH, true, 650),
+        (Level::SIXTH, false, 501),
+        (Level::SIXTH, true, 501),
+    ] {
+        let mut machine = expiring_at(hour(200));
+        let mut target = super::machine::target("db");
+        let profile = target.profile();
+        target.profile.insert(profile).is_certificate = is_certificate;
+        machine.ok(target);
+        machine.ok(RaiseLevel { to: level });
+        machine.wait_until(hour(500));
+        let id = machine.credential().rotation.unwrap();
+        machine.attempt(Job::Rotation(id), Step::Prepare, failed(FailureClass::Permanent, Span(0)));
+        assert_eq!(
+            (machine.stage(id), next_run(&machine)),
+            (RotationStage::Quarantined, hour(resumes_at)),
+            "{level:?} {is_certificate}"
+        );
+        machine.wait_until(hour(resumes_at));
+        assert_eq!(machine.stage(id), RotationStage::Prepare, "{level:?} {is_certificate}");
+    }
+}
+
 impl Machine {
     fn rotation_of_current(&self) -> Option<RotationId> {
         let credential = self.credential();

@@ -82,7 +82,29 @@ impl State {
             let is_stuck = rotation.stage == RotationStage::Quarantined || rotation.is_retirement_failing();
             rotation.from == credential.current && (!is_stuck || self.awaits_stuck_rotations_below_level_5())
         };
-        if rotation.is_some_and(is_replacing) { None } else { self.renewal_after(schedule, schedule.last) }
+        if rotation.is_some_and(is_replacing) {
+            return None;
+        }
+        let resumption = rotation.and_then(|rotation| self.latest_resumption(schedule, rotation));
+        self.renewal_after(schedule, schedule.last).into_iter().chain(resumption).min()
+    }
+
+    /// When a renewal that has stopped near or after the expiry is resumed at the latest. A fast clock can move the last run
+    /// far beyond an expiry that is really still ahead, so the distance between them must not decide the pause.
+    fn latest_resumption(&self, schedule: &Schedule, rotation: &Rotation) -> Option<Time> {
+        if self.level() < Level::SIXTH {
+            return None;
+        }
+        let current = self.credentials().get(&schedule.credential)?.current?;
+        let version = self.versions().get(&(schedule.credential.clone(), current))?;
+        let is_stopped_renewal = rotation.stage == RotationStage::Quarantined
+            && rotation.from == Some(current)
+            && !rotation.is_aborting()
+            && self.is_renewal_due(&schedule.credential);
+        if !is_stopped_renewal || !version.is_about_to_expire(self.now()) {
+            return None;
+        }
+        Some(schedule.last?.plus(caps::STOPPED_RENEWAL_PAUSE))
     }
 
     /// When to replace the current version, if the schedule last ran at `last_run`.
