@@ -76,8 +76,10 @@ describe:
   requests:
     # Consul responds alike if the unknown token is Revolve's own, so that is ruled out first.
     - url: &self "{{ params.url }}/v1/acl/token/self"
-    - url: "{{ params.url }}/v1/acl/token/{{ id }}"
+    - when: id or password
+      url: "{{ params.url }}/v1/acl/token/{{ id }}"
       success: status in [200, 404] or (status == 403 and 'ACL not found' in text)
+    - {<<: *find, when: not id}
   where: status == 200
   rights:
     linked_as: >-
@@ -90,6 +92,11 @@ describe:
     node_identities: body.NodeIdentities or []
     templated_policies: body.TemplatedPolicies or []
     local: body.Local == true
+    # A token keeps its role or policy when that is renamed. `issue` has put it last.
+    stable_account_id: >-
+      link
+      or ((body['Roles' if params.account_type == 'role' else 'Policies'] or []) | selectattr('Name', 'eq', account) | map(attribute='ID') | first)
+      or ((body['Roles' if params.account_type == 'role' else 'Policies'] or []) | map(attribute='ID') | last)
 
 ownKey:
   requests:

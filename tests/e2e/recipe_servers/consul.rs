@@ -2,7 +2,8 @@
 
 use std::{fs, path::Path, process::Command};
 
-use harness::stage::{Consumer, WITHIN, describe_rotation, schedule};
+use harness::stage::revocation::revoke;
+use harness::stage::{CREDENTIAL, Consumer, WITHIN, describe_rotation, schedule};
 use harness::{Child, eventually, port, surroundings};
 use revolve_client::v1;
 use serde_json::json;
@@ -105,6 +106,44 @@ async fn the_old_token_stays_if_the_new_one_cannot_replace_it_after_the_overlap(
         })
         .await;
         assert!(consul.with_token(&old).is_accepted("GET", "/v1/acl/token/self", 403), "{account}");
+    }
+}
+
+#[tokio::test]
+async fn a_role_or_policy_that_has_taken_over_the_name_gets_no_token() {
+    let directory = tempfile::tempdir().unwrap();
+    let (_server, consul) = start_consul(directory.path()).await;
+    let put = |path: &str, body| consul.with_token(ROOT_TOKEN).send("PUT", path, body);
+    let create_token =
+        |link: &str, name: &str| text(&put("/v1/acl/token", json!({ link: [{ "Name": name }] }))["SecretID"]);
+    put("/v1/acl/policy", json!({ "Name": "revolve", "Rules": r#"acl = "write""# }));
+    // A check records the rights that the token has after the rename.
+    for (account_type, link, is_checked) in [("policy", "Policies", true), ("role", "Roles", false)] {
+        let target = RecipeTarget {
+            recipe: "consul-acl-token",
+            params: [("url", consul.url.clone()), ("account_type", account_type.to_owned())].into(),
+            access: ("token", create_token("Policies", "revolve")),
+        };
+        let path = format!("/v1/acl/{account_type}");
+        let id = text(&put(&path, json!({ "Name": "orders" }))["ID"]);
+        let (old, deployment) = (create_token(link, "orders"), start_single_node().await);
+        deployment.apply(target.resources("orders", &old)).await;
+        put(&format!("{path}/{id}"), json!({ "ID": id, "Name": "renamed" }));
+        put(&path, json!({ "Name": "orders" }));
+
+        if is_checked {
+            let output = deployment.cluster.cli(["credential", "check", CREDENTIAL, "-o", "json"]);
+            assert!(format!("{output:?}").contains("now belongs to another account"), "{output:?}");
+        }
+        revoke(&deployment, "key-compromise", 120_000).await;
+        let replacement = deployment.rotations().await.remove(0).id;
+        let is_blocked =
+            |rotation: &v1::Rotation| rotation.failure.contains("now belongs to another account");
+        deployment.wait_for_rotation_state(&replacement, "no token is issued", is_blocked).await;
+        eventually("the revoked token to be refused", WITHIN, async || {
+            !consul.with_token(&old).is_accepted("GET", "/v1/acl/token/self", 403)
+        })
+        .await;
     }
 }
 
