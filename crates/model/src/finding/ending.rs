@@ -118,9 +118,12 @@ impl<'a> FindingSearch<'a> {
             {
                 return None;
             }
+            let limit = self.state.exposed_value_deadline(rotation).map_or_else(String::new, |end| {
+                format!(" The old value is exposed, so it ends {} at the latest.", self.describe_time(end))
+            });
             let text = format!(
                 "The current value of `{name}` no longer works, so Revolve keeps the old one working. Find \
-                 out what changed it at the target.{}",
+                 out what changed it at the target.{limit}{}",
                 quote(
                     "The last attempt found",
                     &sanitize_line(&last_failure_message(&rotation.progress.retry)?)

@@ -15,6 +15,7 @@ pub(super) mod commands;
 mod delivery_check;
 mod early_ending;
 mod effects;
+mod exposed_value;
 mod gates;
 mod hold;
 pub(super) mod inherited;

@@ -427,7 +427,8 @@ impl State {
         let (old, now) = (&rotation.progress.retry, self.now());
         match outcome {
             StepOutcome::Failed { failure, retry_after } => {
-                old.after_failure(&truncate_failure(failure), now, *retry_after)
+                let pause = self.pause_after_failure(rotation, failure, *retry_after);
+                old.after_failure(&truncate_failure(failure), now, pause)
             }
             StepOutcome::StillLive { retry_after, .. } => old.reset_with_delay(now, *retry_after),
             StepOutcome::InUse { retry_after, .. }

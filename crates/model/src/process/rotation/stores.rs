@@ -178,10 +178,13 @@ impl State {
     }
 
     /// Whether the step has to confirm that the current version can do what the old one does, before that may end. An abort
-    /// needs only [`Self::must_test_current_login`], because other rights may be the very reason for it.
+    /// needs only [`Self::must_test_current_login`], because other rights may be the very reason for it. The same test is
+    /// the only one that may keep an exposed value.
     #[must_use]
     pub fn must_match_old_version(&self, rotation: &Rotation) -> bool {
-        rotation.reverting.is_none() && self.must_test_current_login(rotation)
+        rotation.reverting.is_none()
+            && !rotation.replaces_exposed_value()
+            && self.must_test_current_login(rotation)
     }
 
     /// Whether the step has to confirm that the target accepts the current version before the other one may end.
@@ -192,7 +195,7 @@ impl State {
             && rotation.ring.is_none()
             && credential.strategy.has_overlap()
             && self.targets().get(&credential.target).is_some_and(|target| !target.is_manual())
-            && self.may_delay_retirement(rotation)
+            && self.may_keep_old_value(rotation)
             && !self.is_observing()
             && self.replacement_doubt(&rotation.credential).is_none()
             && credential.current.is_some_and(|it| !self.is_held(&rotation.credential, it))
@@ -201,7 +204,11 @@ impl State {
     /// Why the rotation's last attempt has kept the old value on purpose, if it may still be kept.
     pub(crate) fn reason_to_keep_old_value(&self, rotation: &Rotation) -> Option<KeepReason> {
         let reason = rotation.progress.retry.last_failure.as_ref()?.kept?;
-        self.may_delay_retirement(rotation).then_some(reason)
+        self.may_keep_old_value(rotation).then_some(reason)
+    }
+
+    fn may_keep_old_value(&self, rotation: &Rotation) -> bool {
+        self.may_delay_retirement(rotation) || self.exposed_value_deadline(rotation).is_some()
     }
 
     /// Whether an old certificate or root may stay while clients would fail without it.
@@ -214,8 +221,13 @@ impl State {
             && current.is_some_and(|it| !self.is_held(&rotation.credential, it))
     }
 
-    /// Nothing delays the end of a value that is revoked, exposed or expired, or a renewal that is needed now.
+    /// Whether the old value may stay without a time limit. [An exposed one](super::exposed_value) may not.
     pub(crate) fn may_delay_retirement(&self, rotation: &Rotation) -> bool {
+        !rotation.replaces_exposed_value() && self.has_old_value_worth_keeping(rotation)
+    }
+
+    /// Nothing delays the end of a value that is revoked or expired, or a renewal that is needed now.
+    pub(super) fn has_old_value_worth_keeping(&self, rotation: &Rotation) -> bool {
         if self.level() < Level::SIXTH {
             return false;
         }
@@ -223,7 +235,6 @@ impl State {
         let current =
             self.credentials().get(name).and_then(|it| self.versions().get(&(name.clone(), it.current?)));
         current.is_some_and(|it| !it.is_about_to_expire(self.now()))
-            && !rotation.replaces_exposed_value()
             && rotation.retiring.iter().all(|number| self.is_live(name, *number))
             && rotation.retiring.iter().any(|number| !self.has_expired(name, *number))
     }
@@ -265,7 +276,8 @@ impl State {
         if self.level() < Level::SIXTH {
             return;
         }
-        let is_guarded = |it: &&Rotation| !it.readers.is_waived;
+        // An earlier call may have been about the old value, and this one about the new value.
+        let is_guarded = |it: &&Rotation| !it.readers.is_waived || self.may_be_keeping_old_value(it);
         let Some(mut rotation) = self.rotations().get(&id).filter(is_guarded).cloned() else { return };
         rotation.readers.is_waived = true;
         if rotation.stage == RotationStage::Retire {

@@ -94,7 +94,8 @@ impl State {
         let is_unused = version.state == VersionState::Prepared
             || (has_switched
                 && self.jobs_of(&credential.name).all(|job| job.version != version.number)
-                && !self.is_kept_for_store_readers(credential, version.number));
+                && !self.is_kept_for_store_readers(credential, version.number)
+                && !self.is_replacement_faulty(credential));
         !self.would_lock_out(leak)
             && !self.protects_data(version)
             && (leak.action == LeakAction::Revoke || leak.is_past_deadline || is_unused)
