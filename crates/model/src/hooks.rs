@@ -69,8 +69,8 @@ pub(crate) enum CoreEvent<'a> {
     /// The credential is about to be removed, and its login keeps working.
     CredentialReleased(&'a CredentialName),
     CredentialRemoved(&'a CredentialName),
-    /// A credential, target or store was removed while a person who has left knew its secret.
-    ExposedResourceRemoved(Box<ExposedSecretFinding>),
+    /// A credential, target or store was removed or got another secret, while a person who has left knew its secret.
+    ExposedSecretDropped(Box<ExposedSecretFinding>),
     /// A certificate that had this trust bundle as its issuer was declared again or removed.
     IssuerLeft(Option<CredentialName>),
     /// A target was declared or removed. `added` is the network of a declared target.
@@ -154,7 +154,7 @@ pub(crate) fn announce(state: &mut State, event: CoreEvent<'_>) {
             state.forget_lost_secret(credential);
             state.remove_control_watch(credential);
         }
-        CoreEvent::ExposedResourceRemoved(exposure) => state.record_exposure(*exposure),
+        CoreEvent::ExposedSecretDropped(exposure) => state.record_exposure(*exposure),
         CoreEvent::IssuerLeft(issuer) => state.check_issuer_wait(issuer),
         CoreEvent::TargetNetworksChanged { added } => state.sync_networks(added),
         CoreEvent::TokensInvalidated(is_affected) => state.revoke_live_tokens(is_affected),
@@ -351,6 +351,11 @@ pub(crate) fn is_leaked(state: &State, credential: &CredentialName, version: u32
 /// What remains to be reported if the resource `kind/name` is removed now.
 pub(crate) fn find_exposure(state: &State, resource: &str) -> Option<ExposedSecretFinding> {
     state.exposure_after_removal(resource)
+}
+
+/// What remains to be reported if the target or store `kind/name` gets another secret now.
+pub(crate) fn find_replaced_exposure(state: &State, resource: &str) -> Option<ExposedSecretFinding> {
+    state.exposure_after_replacement(resource)
 }
 
 /// Whether the revocation ends access at a gate, and so has an effect even if no version is live. `is_repeat` says

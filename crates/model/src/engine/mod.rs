@@ -91,10 +91,16 @@ impl State {
 
     fn transition(&mut self, command: &Command, actor: &Actor, records_provenance: bool) -> CommandOutcome {
         let provenance = if records_provenance { self.plan_provenance(command, actor) } else { None };
-        let exposure = if command.removes() { hooks::find_exposure(self, &command.object()) } else { None };
+        let exposure = if command.removes() {
+            hooks::find_exposure(self, &command.object())
+        } else if provenance.as_ref().is_some_and(|update| update.replaces_secret) {
+            hooks::find_replaced_exposure(self, &command.object())
+        } else {
+            None
+        };
         let effect = command.apply(self, actor)?;
         if let Some(exposure) = exposure {
-            hooks::announce(self, CoreEvent::ExposedResourceRemoved(Box::new(exposure)));
+            hooks::announce(self, CoreEvent::ExposedSecretDropped(Box::new(exposure)));
         }
         if let Some(update) = provenance {
             self.update_provenance(update);

@@ -266,6 +266,10 @@ note_codes! {
         manages it as credential `{name}`, so replace or disable it at the target.",
     ExposedSystemRemoved "`{person}` has left and supplied the secret of `{resource}`, which has been removed \
         from Revolve. Replace or disable that secret.",
+    ExposedSecretReplaced "`{person}` has left and supplied an earlier secret of `{resource}`. Revolve has not \
+        tested it, so make sure that it no longer works.",
+    EarlierSecretsSupplied "the person supplied earlier secrets of these targets and stores, so make sure that \
+        those no longer work: {systems}",
     UsageObserved "`{identity}` by {noun} `{name}` {description}",
     UseRefused "was refused by `{target}`: {rights}",
     UseNew "did something new: {new}; baseline of {runs}: {usual}",

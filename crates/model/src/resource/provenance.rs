@@ -7,7 +7,8 @@
 //! - The label `operator-paths` of an approved store names the paths at which operators may put any content.
 //! - The name of an admin's target or store stays reserved after its removal, and so does that of a credential at such
 //!   a target, because applications and admins may still trust it.
-//! - From feature level 6 on, a target or store also records who supplied its secret, for when that person leaves.
+//! - From feature level 6 on, a target or store also records who supplied its secret and the earlier ones, for when
+//!   those people leave.
 
 use std::collections::BTreeMap;
 
@@ -54,6 +55,22 @@ pub struct SecretSupplier {
     /// In lower case. `None` if the token was not a personal one, such as the cluster's first token.
     pub person: Option<String>,
     pub at: Time,
+    /// The people who supplied earlier secrets, newest first. Revolve cannot tell whether those still work.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub earlier: Vec<String>,
+}
+
+impl SecretSupplier {
+    /// The value of `earlier` for the next secret.
+    fn into_earlier(self) -> Vec<String> {
+        let mut people = self.earlier;
+        if let Some(person) = self.person {
+            people.retain(|other| *other != person);
+            people.insert(0, person);
+        }
+        people.truncate(caps::MAX_LIST_ENTRIES);
+        people
+    }
 }
 
 impl Row for Provenance {
@@ -128,6 +145,8 @@ pub(crate) struct ProvenanceUpdate {
     resource: String,
     row: Option<Provenance>,
     reservation: Option<Reservation>,
+    /// Whether the command replaces a secret whose supplier is recorded.
+    pub(crate) replaces_secret: bool,
 }
 
 impl State {
@@ -210,11 +229,10 @@ impl State {
         actor: &Actor,
     ) -> ProvenanceUpdate {
         let (old, operator) = (self.provenances().get(&resource).cloned(), self.operator_behind(actor));
-        let supplier = if self.has_new_secret(declaration) {
-            self.supplier_behind(actor)
-        } else {
-            old.as_ref().and_then(|row| row.supplier.clone())
-        };
+        let (old_supplier, has_new_secret) =
+            (old.as_ref().and_then(|row| row.supplier.clone()), self.has_new_secret(declaration));
+        let replaces_secret = has_new_secret && old_supplier.is_some();
+        let supplier = if has_new_secret { self.supplier_behind(actor, old_supplier) } else { old_supplier };
         let row = match declaration {
             Declaration::Target(put) => self.target_provenance(put, operator, old),
             Declaration::Store(put) => self.store_provenance(put, operator, old),
@@ -228,7 +246,8 @@ impl State {
                 .map(|row| Provenance { needs_approval: false, ..row }),
             Declaration::Consumer => None,
         };
-        ProvenanceUpdate { resource, row: row.map(|row| Provenance { supplier, ..row }), reservation: None }
+        let row = row.map(|row| Provenance { supplier, ..row });
+        ProvenanceUpdate { resource, row, reservation: None, replaces_secret }
     }
 
     fn has_new_secret(&self, declaration: Declaration<'_>) -> bool {
@@ -245,12 +264,13 @@ impl State {
     }
 
     /// A restore has no token. It supplies nothing, but puts back an earlier secret: see [`Self::copy_metadata`].
-    fn supplier_behind(&self, actor: &Actor) -> Option<SecretSupplier> {
+    fn supplier_behind(&self, actor: &Actor, previous: Option<SecretSupplier>) -> Option<SecretSupplier> {
         if self.level() < Level::SIXTH || actor.token.is_none() {
             return None;
         }
         let person = hooks::person_behind(self, actor).map(str::to_lowercase);
-        Some(SecretSupplier { person, at: self.now() })
+        let earlier = previous.map(SecretSupplier::into_earlier).unwrap_or_default();
+        Some(SecretSupplier { person, at: self.now(), earlier })
     }
 
     /// The targets and stores whose declared secret no rotation has replaced, each with its supplier if that is known.
@@ -289,7 +309,7 @@ impl State {
             }
             Some(_) | None => None,
         };
-        ProvenanceUpdate { resource, row: None, reservation }
+        ProvenanceUpdate { resource, row: None, reservation, replaces_secret: false }
     }
 
     pub(crate) fn update_provenance(&mut self, update: ProvenanceUpdate) {

@@ -220,7 +220,7 @@ fn exposed(machine: &Machine) -> Vec<String> {
 }
 
 #[test]
-fn an_admin_secret_is_exposed_from_its_suppliers_departure_until_another_is_applied() {
+fn an_admin_secret_is_exposed_from_its_suppliers_departure_until_a_person_confirms_its_end() {
     let mut machine = supplied_by_eve();
     leave(&mut machine, "carol");
     assert_eq!(exposed(&machine), [""; 0]);
@@ -228,11 +228,32 @@ fn an_admin_secret_is_exposed_from_its_suppliers_departure_until_another_is_appl
     for finding in findings_of(&machine, Kind::SecretExposed) {
         assert_eq!(finding.text.contains("rotate the credentials in"), finding.object == "store/vault");
     }
-    for (secret, expected) in [(None, vec!["store/vault", "target/db"]), (Some(4), vec![])] {
+    for (secret, expected) in
+        [(None, ["store/vault", "target/db"]), (Some(4), ["store/vault/replaced", "target/db/replaced"])]
+    {
         machine.ok_with_token("bob", db(secret));
         machine.ok_with_token("bob", vault(secret));
         assert_eq!(exposed(&machine), expected);
     }
+    for finding in findings_of(&machine, Kind::SecretExposed) {
+        machine.ok(CloseFinding { id: finding.id.unwrap(), reason: "disabled".into() });
+    }
+    machine.ok_with_token("bob", db(Some(5)));
+    assert_eq!(exposed(&machine), [""; 0]);
+}
+
+#[test]
+fn a_departure_names_the_admin_secrets_that_the_person_supplied_earlier() {
+    let mut machine = supplied_by_eve();
+    for secret in 4..7 {
+        machine.ok_with_token("bob", db(Some(secret)));
+    }
+    let supplier = machine.state.provenances().get(&"target/db".to_owned()).unwrap().supplier.clone();
+    assert_eq!(supplier.unwrap().earlier, ["bob", "eve"]);
+    leave(&mut machine, "Eve");
+    let text = findings_of(&machine, Kind::PersonLeft).remove(0).text;
+    assert!(text.ends_with("that those no longer work: target/db."), "{text}");
+    assert_eq!(exposed(&machine), ["store/vault"]);
 }
 
 #[test]

@@ -7,8 +7,8 @@
 //! - From feature level 6 on, a token that is limited to owners is revoked when the last of them leaves.
 //! - A person knows a secret if they read or supplied a version that is still live, or own a login that has not been
 //!   rotated yet. No rotation starts during a pause, a hold, a rotation exception or an unconfirmed restore.
-//! - The secrets of targets and stores are only reported: those that the person supplied until they are replaced, and those
-//!   with an unknown supplier once, at the departure.
+//! - The secrets of targets and stores are only reported: those that the person supplied until a rotation replaces them or
+//!   a person closes the finding, and earlier ones and those with an unknown supplier once, at the departure.
 
 use std::collections::BTreeMap;
 
@@ -39,8 +39,6 @@ use crate::{
 
 /// The reason of every departure that a directory reports.
 pub const DIRECTORY_REASON: &str = "the directory says so";
-/// How many targets and stores a departure's finding names.
-const MAX_LISTED_SYSTEMS: usize = 10;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Departure {
@@ -297,12 +295,11 @@ impl State {
             self.tokens().values().filter(is_issued_by_leaver).map(|token| token.name.as_str()).collect();
         let has_ended_access = to_revoke.len() + ended_grants > 0;
         let has_remaining_tokens = to_keep.len() + issued_tokens.len() > 0;
-        let unknown_suppliers =
-            if is_new { self.describe_unknown_suppliers(leaver, departure) } else { None };
-        if has_ended_access || (is_new && has_remaining_tokens) || unknown_suppliers.is_some() {
+        let known_secrets = if is_new { self.describe_known_secrets(leaver, departure) } else { Vec::new() };
+        if has_ended_access || (is_new && has_remaining_tokens) || !known_secrets.is_empty() {
             let mut text = note!(PersonLeft, person, to_revoke.len(), ended_grants);
-            if let Some(unknown_suppliers) = unknown_suppliers {
-                text = Note::list([text, unknown_suppliers]);
+            for note in known_secrets {
+                text = Note::list([text, note]);
             }
             if !to_keep.is_empty() {
                 let to_keep = to_keep.iter().map(TokenName::as_str).collect::<Vec<_>>().join(", ");
@@ -314,29 +311,6 @@ impl State {
             self.record_finding(Kind::PersonLeft, format!("owner/{person}"), text, Vec::new());
         }
         Ok(())
-    }
-
-    /// Names the targets and stores whose secret the leaver may have supplied without a record.
-    fn describe_unknown_suppliers(&self, leaver: &DepartedPerson, departure: &Departure) -> Option<Note> {
-        if self.level() < Level::SIXTH {
-            return None;
-        }
-        // A directory also reports the many people who have never used Revolve.
-        let has_used_revolve = leaver.names.iter().any(|name| {
-            self.persons().contains(&name.to_lowercase())
-                || self.tokens().values().any(|token| is_same_name(&token.principal, name))
-        });
-        if departure.is_from_directory() && !has_used_revolve {
-            return None;
-        }
-        let unknown = self.supplied_secrets().filter(|(_, supplier)| supplier.is_none());
-        let systems = Vec::from_iter(unknown.map(|(system, _)| system.to_string()));
-        let (listed, omitted) = systems.split_at(systems.len().min(MAX_LISTED_SYSTEMS));
-        match (listed.join(", "), omitted.len()) {
-            (listed, _) if listed.is_empty() => None,
-            (listed, 0) => Some(note!(SuppliersUnknown, listed)),
-            (listed, omitted) => Some(note!(SuppliersUnknown, note!(AndMore, listed, omitted))),
-        }
     }
 
     /// Finds a leaver who knows a working value of this credential: they read it, or owned the login before its

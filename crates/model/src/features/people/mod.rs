@@ -13,6 +13,7 @@ mod ledger;
 pub mod person;
 pub(crate) mod removal;
 mod replay;
+mod suppliers;
 
 owned_tables! {
     (features.people):

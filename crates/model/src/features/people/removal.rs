@@ -1,5 +1,5 @@
-//! Removing a credential, target or store does not end its secret. If a person who has left knows that secret, the
-//! derived finding would vanish with the resource, so a recorded one takes its place.
+//! Removing a credential, target or store does not end its secret, and neither does applying another one. If a person who
+//! has left knows that secret, the derived finding would vanish with it, so a recorded one takes its place.
 
 use crate::{
     State,
@@ -9,7 +9,7 @@ use crate::{
     note::{Note, note},
 };
 
-/// The finding to record once the removal has succeeded.
+/// The finding to record once the command has succeeded.
 pub(crate) struct ExposedSecretFinding {
     object: String,
     text: Note,
@@ -34,13 +34,30 @@ impl State {
                 owners: self.owners_of([&credential.identity]),
             });
         }
-        let (_, supplier) = self.supplied_secrets().find(|(system, _)| system.to_string() == resource)?;
-        let person = &self.departure_of(supplier?)?.owner;
+        let person = self.departed_supplier(resource)?;
         Some(ExposedSecretFinding {
             object,
             text: note!(ExposedSystemRemoved, person, resource),
             owners: Vec::new(),
         })
+    }
+
+    pub(crate) fn exposure_after_replacement(&self, resource: &str) -> Option<ExposedSecretFinding> {
+        if self.level() < Level::SIXTH || self.departures().is_empty() {
+            return None;
+        }
+        let person = self.departed_supplier(resource)?;
+        Some(ExposedSecretFinding {
+            object: format!("{resource}/replaced"),
+            text: note!(ExposedSecretReplaced, person, resource),
+            owners: Vec::new(),
+        })
+    }
+
+    /// The person who supplied the secret of a target or store, if they have left.
+    fn departed_supplier(&self, resource: &str) -> Option<&str> {
+        let (_, supplier) = self.supplied_secrets().find(|(system, _)| system.to_string() == resource)?;
+        Some(self.departure_of(supplier?)?.owner.as_str())
     }
 
     pub(crate) fn record_exposure(&mut self, exposure: ExposedSecretFinding) {

@@ -52,6 +52,13 @@ fn rows_and_commands_of_level_5_keep_their_numbers_and_fields() {
 }
 
 #[test]
+fn the_supplier_of_a_secret_keeps_its_fields() {
+    use crate::resource::provenance::SecretSupplier;
+    let supplier = SecretSupplier { person: Some("ann".into()), at: Time(1), earlier: vec!["bob".into()] };
+    assert_eq!(serde_json::to_string(&supplier).unwrap(), r#"{"person":"ann","at":1,"earlier":["bob"]}"#);
+}
+
+#[test]
 fn a_report_of_revived_logins_keeps_its_form() {
     let login = EndedLogin { credential: name("c"), version: 2, principal: "p".into() };
     let record = RecordRevivedLogins { logins: vec![login] };
