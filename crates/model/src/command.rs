@@ -222,6 +222,7 @@ crate::hooks::commands_with_features! {
     132 "cluster.snapshot.save" RecordBackupStarted in restore;
     133 "cluster.snapshot.taken" RecordBackupCompleted in restore;
     134 "cluster.restore.look" RecordLoginChecks in restore;
+    940 "cluster.restore.lost-users" RecordLostUsers in restore;
     140 "key.add" AddDataKey in cluster::key;
     141 "key.reseal" ResealValues in cluster::key;
     142 "key.destroy" DestroyDataKey in cluster::key;

@@ -95,6 +95,8 @@ async fn a_lost_lease_is_removed_with_its_session_and_the_user_of_another_cluste
     assert!(is_reported(&stage));
     admin.batch_execute(&format!("DROP ROLE {FOREIGN_USER}")).await.unwrap();
     eventually("the finding to be closed", WITHIN, async || !is_reported(&stage)).await;
+    let leftovers = run(&stage, "finding list --kind grant-leftover -o json");
+    assert!(leftovers.contains("cannot check what they have changed"), "{leftovers}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

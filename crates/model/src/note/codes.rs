@@ -395,4 +395,7 @@ note_codes! {
     AbortedVersionInUse "overlap over while the aborted version is in use ({users})",
     NotAllAcknowledged "the wait for consumers has ended without an acknowledgement from {consumers}",
     RemovedBeforeSwitch "consumer `{consumer}` was removed before it was known to have switched",
+    LostUsersUnchecked "Revolve has found temporary users at `{target}` whose grants or leases a restore has lost. It \
+        removes them, but cannot check what they have changed. The leader's log names them. Check the target's log \
+        for new logins, privileges and functions.",
 }

@@ -1,16 +1,52 @@
 //! The temporary users that a restore may have lost. They expire at their targets, but their open sessions remain.
 //!
-//! Each target that may have such users gets a finding. The leader closes it once it has removed them.
+//! Each target that may have such users gets a finding. The leader closes it once it has removed them. If there were
+//! any, another finding stays, because the records with which their changes would be compared are lost too.
 
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
+
 use crate::{
-    State,
+    Actor, State,
+    apply::Apply,
     finding::Kind,
+    level::Level,
     name::{FindingId, TargetName},
     note::note,
+    outcome::{CommandEffect, CommandOutcome},
     process::grant::GrantStage,
 };
+
+/// Reports that the target has temporary users of this cluster whose grants or leases are lost.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordLostUsers {
+    pub target: TargetName,
+}
+
+impl Apply for RecordLostUsers {
+    const SINCE: Level = Level::SIXTH;
+
+    fn object(&self) -> String {
+        users_object(&self.target)
+    }
+
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
+        let (target, object) = (&self.target, users_object(&self.target));
+        state.require_target(target)?;
+        if state.recorded_finding(Kind::GrantLeftover, &object).is_some() {
+            return Ok(CommandEffect::Unchanged);
+        }
+        state.record_finding_at(
+            target,
+            None,
+            Kind::GrantLeftover,
+            &object,
+            note!(LostUsersUnchecked, target),
+        );
+        Ok(CommandEffect::Changed)
+    }
+}
 
 impl State {
     pub(super) fn record_possibly_lost_users(&mut self) {

@@ -53,6 +53,7 @@ pub use login_check::{
     LoginCheckResult, RecordBackupCompleted, RecordBackupStarted, RecordLoginChecks, StoreCheckResult,
 };
 pub use lost_keys::ReportLostKey;
+pub use lost_users::RecordLostUsers;
 pub use undo::{ResealRequest, UndoParams, UndoSummary};
 pub use withholding::SecretReader;
 

@@ -3,7 +3,10 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use model::{command::CloseFinding, name::TargetName};
+use model::{
+    command::{CloseFinding, RecordLostUsers},
+    name::TargetName,
+};
 use tokio::sync::Mutex;
 use workers::steps::lost_users::{has_cluster_mark, list_temporary_users, remove_lost_user};
 
@@ -23,13 +26,21 @@ pub(crate) async fn remove_lost_users(
     let Some(id) = state.lost_users_finding(target) else { return Ok(()) };
     let check = || task::build_check(&state, &*context.keys, target, None);
     let mut users = list_temporary_users(check()?, Arc::clone(&context.tools), TIMEOUT).await?;
-    users.extend(context.unremoved_users.lock().await.get(target).into_iter().flatten().cloned());
+    let retried = context.unremoved_users.lock().await.get(target).cloned().unwrap_or_default();
+    users.extend(retried.iter().cloned());
     // A user is committed before it is created, so a state that is read after the listing knows every user that is not lost.
     let current = context.consensus.read().await?;
     let known = current.known_temporary_users();
     users.retain(|user| !known.contains(user.as_str()));
     let (own, unmarked): (Vec<_>, Vec<_>) =
         users.into_iter().partition(|user| has_cluster_mark(user, &state.cluster_name()));
+    // This is recorded first, because a removed user leaves no trace. A grant that has just finished was compared as usual.
+    if own.iter().any(|user| !retried.contains(user) && current.finished_grant_of(user).is_none()) {
+        context
+            .consensus
+            .propose("system".into(), RecordLostUsers { target: target.clone() }.into())
+            .await??;
+    }
     let mut unremoved = Vec::new();
     for user in &own {
         match remove_lost_user(check()?, user.clone(), String::new(), Arc::clone(&context.tools), TIMEOUT)

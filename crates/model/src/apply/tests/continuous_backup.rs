@@ -397,6 +397,18 @@ fn each_restore_starts_a_newer_timeline_although_the_clock_has_not_advanced() {
 }
 
 #[test]
+fn lost_temporary_users_are_reported_once_for_each_target() {
+    let mut machine = at_level_6(alternating());
+    let target = machine.credential().target.clone();
+    for _ in 0..2 {
+        machine.ok(crate::command::RecordLostUsers { target: target.clone() });
+    }
+    assert_eq!(finding_objects(&machine, Kind::GrantLeftover), [format!("target/{target}")]);
+    let text = super::findings::findings_of(&machine, Kind::GrantLeftover).remove(0).text;
+    assert!(text.contains("cannot check what they have changed") && !text.contains("2 times"), "{text}");
+}
+
+#[test]
 fn a_restore_warns_that_pools_drop_a_lost_login() {
     let warns = |machine: &Machine, kind| {
         super::findings::findings_of(machine, kind).iter().any(|it| it.text.contains("connection pools"))

@@ -83,6 +83,15 @@ fn a_report_of_a_revived_user_keeps_its_form() {
 }
 
 #[test]
+fn a_report_of_lost_users_keeps_its_form() {
+    let record = crate::command::RecordLostUsers { target: name("t") };
+    assert_eq!(postcard::to_vec(&record).unwrap(), b"\x01t");
+    let stamped = StampedCommand { at: START, actor: "ann".into(), command: record.into() };
+    assert_eq!((stamped.command.tag(), stamped.command.level()), (940, Level::SIXTH));
+    assert_eq!(StampedCommand::decode(&stamped.encode()), Ok(stamped));
+}
+
+#[test]
 fn the_expiry_of_an_access_and_recorded_rights_keep_their_form() {
     use crate::resource::{
         access_expiry::{AccessExpiry, RecordAccessExpiry},

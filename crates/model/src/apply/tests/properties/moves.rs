@@ -224,8 +224,11 @@ impl Move {
         StepOutcome::observed(String::new(), places.collect())
     }
 
-    /// Reports the user of a grant in any stage, or an unknown one.
+    /// Reports the user of a grant in any stage, an unknown one, or lost ones.
     fn revived_user(&self, state: &State) -> Command {
+        if self.a.is_multiple_of(8) {
+            return RecordLostUsers { target: chosen(&["db", "cache", "spare"], self.b) }.into();
+        }
         let known = state.grants().values().filter_map(|grant| grant.principal.clone());
         let users: Vec<String> = known.chain(["revolve_bg_0_unknown".to_owned()]).collect();
         RecordRevivedUser { target: chosen(&["db", "cache", "spare"], self.b), user: pick(&users, self.a) }
