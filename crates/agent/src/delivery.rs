@@ -1,6 +1,6 @@
 //! Tests on request whether the agent can write its files. The cluster does not change a password that cannot be delivered.
 
-use std::{convert::Infallible, path::Path, time::Duration};
+use std::{convert::Infallible, time::Duration};
 
 use revolve_client::{
     Client, Error,
@@ -9,11 +9,7 @@ use revolve_client::{
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::{
-    AgentError, Connector,
-    config::AgentConfig,
-    follow::sanitize_detail,
-    pending::backoff,
-    secret_file::{self, SecretFileError},
+    AgentError, Connector, config::AgentConfig, follow::sanitize_detail, pending::backoff, secret_file,
 };
 
 /// The pause after a stream that the cluster has ended at once, because it needs no reports.
@@ -62,7 +58,7 @@ pub(crate) async fn report_trial_writes(config: &AgentConfig, connector: &impl C
         let files = config.credentials.iter().filter(|it| it.name == credential).flat_map(|it| &it.files);
         let state_file = config.state_dir.join("trial");
         let mut paths = files.map(|file| &file.path).chain([&state_file]);
-        let error = paths.find_map(|path| try_write(path).err());
+        let error = paths.find_map(|path| secret_file::check_writable(path).err());
         let problem = error.map(|error| sanitize_detail(&error.to_string())).unwrap_or_default();
         let report = ReportDeliveryRequest {
             instance: config.instance.clone(),
@@ -73,24 +69,4 @@ pub(crate) async fn report_trial_writes(config: &AgentConfig, connector: &impl C
         client.report_delivery(report).await.map(drop)
     };
     follow_delivery_checks(|| connector.connect(), request, report).await
-}
-
-fn try_write(path: &Path) -> Result<(), SecretFileError> {
-    secret_file::check_link(path)?;
-    secret_file::check_writable(path)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_trial_write_fails_for_a_link_to_a_file() {
-        let dir = tempfile::tempdir().unwrap();
-        let (real, link) = (dir.path().join("real"), dir.path().join("link"));
-        std::fs::write(&real, "old").unwrap();
-        std::os::unix::fs::symlink(&real, &link).unwrap();
-        try_write(&real).unwrap();
-        assert!(matches!(try_write(&link), Err(SecretFileError::Link { .. })));
-    }
 }

@@ -1,7 +1,5 @@
 //! Installs each new value in three steps: write the files, notify the application, run the check.
 
-mod files;
-
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
@@ -10,7 +8,6 @@ use std::{
 
 use secrecy::{ExposeSecret as _, SecretString};
 
-use self::files::{check_links, remove_obsolete_files, remove_revoked_files};
 use super::config::CredentialConfig;
 use super::config::DEFAULT_GRACE;
 use super::config::NotifyMethod;
@@ -145,11 +142,6 @@ impl FileInstaller {
     async fn write_and_signal(&mut self, value: &CredentialValue) -> Result<(), SinkError> {
         let name = value.credential.as_str();
         let credential = self.credential_config(name)?;
-        if let Err(error) = check_links(&credential) {
-            // `agent status` shows the problem only if the credential has an entry.
-            self.state.credentials.entry(name.to_owned()).or_default();
-            return Err(error.into());
-        }
         let (version, ring) = (Some(value.version), value.ring());
         // Render all files first, so that a rendering error changes none.
         let texts = render_files(&credential, value)?;
@@ -284,15 +276,13 @@ impl FileInstaller {
         let credential = self.credential_config(name)?;
         let Some(saved) = self.state.credentials.get(name).cloned() else { return Ok(()) };
         if saved.version.is_some() {
-            remove_revoked_files(&saved, &credential)?;
-        }
-        if let Err(error) = check_links(&credential) {
-            // The removed files must be written again if a hold is lifted.
-            self.modified_externally.insert(name.to_owned());
-            return Err(error.into());
-        }
-        if saved.version.is_some() {
             self.restarted_units.clear();
+            let paths = saved.files.keys().chain(credential.files.iter().map(|file| &file.path));
+            for path in paths.collect::<BTreeSet<&PathBuf>>() {
+                if secret_file::remove(path)? {
+                    tracing::warn!(credential = name, path = %path.display(), "removed: the value is revoked");
+                }
+            }
             self.update_state(name, |saved| {
                 *saved = CredentialState {
                     since_ms: clock::now_ms(),
@@ -492,6 +482,18 @@ fn check_templates(credential: &CredentialConfig, value: &CredentialValue) -> Re
             .map_err(|error| AgentError::Template { path: file.path.clone(), error })?;
     }
     Ok(())
+}
+
+/// Removes obsolete files, unless another program has changed them.
+fn remove_obsolete_files(saved: &CredentialState, configured: &[OutputFile]) {
+    for (path, fingerprint) in &saved.files {
+        if configured.iter().all(|file| file.path != *path) && fingerprint.matches_contents(path) {
+            match secret_file::remove(path) {
+                Ok(_) => tracing::info!(path = %path.display(), "removed: it is no longer configured"),
+                Err(error) => tracing::error!("{error}"),
+            }
+        }
+    }
 }
 
 #[cfg(test)]

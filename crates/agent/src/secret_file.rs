@@ -3,7 +3,7 @@
 use std::{
     fs::{self, File, Metadata, Permissions, TryLockError},
     io::{self, Write as _},
-    os::unix::fs::{FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown},
+    os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -26,11 +26,6 @@ pub enum SecretFileError {
     Remove { path: PathBuf, error: io::Error },
     #[error("failed to access the directory `{path}`: {error}")]
     Directory { path: PathBuf, error: io::Error },
-    #[error(
-        "`{path}` is a symbolic link, and its destination would keep the old value; configure the path of the \
-         destination instead, or remove the link if no application reads the destination"
-    )]
-    Link { path: PathBuf },
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -87,20 +82,6 @@ pub fn check_writable(path: &Path) -> Result<(), SecretFileError> {
         result => result,
     };
     writable.map_err(|error| SecretFileError::Write { path: path.to_owned(), error })
-}
-
-/// Fails if `path` is a symbolic link whose destination may hold a value, because replacing the link would leave that
-/// value to its readers. Writing through the link is no option: the directory's owner could redirect the write.
-pub(crate) fn check_link(path: &Path) -> Result<(), SecretFileError> {
-    // A link to nothing, or to a device such as `/dev/null`, is only a placeholder.
-    let is_placeholder = || match fs::metadata(path) {
-        Ok(destination) => destination.file_type().is_char_device(),
-        Err(error) => error.kind() == io::ErrorKind::NotFound,
-    };
-    if path.is_symlink() && !is_placeholder() {
-        return Err(SecretFileError::Link { path: path.to_owned() });
-    }
-    Ok(())
 }
 
 /// Predicts whether the file can be replaced in a writable directory. Trying it would make applications reload.
@@ -322,27 +303,6 @@ mod tests {
         assert!(write_if_changed(&path, "theirs", PRIVATE).unwrap());
         assert!(fs::symlink_metadata(&path).unwrap().is_file());
         assert_eq!(fs::read_to_string(&other).unwrap(), "theirs");
-    }
-
-    #[test]
-    fn a_link_is_refused_unless_its_destination_cannot_hold_a_value() {
-        let dir = tempfile::tempdir().unwrap();
-        let dir = dir.path();
-        fs::write(dir.join("real"), "old").unwrap();
-        for (name, destination, is_accepted) in [
-            ("to-file", "real", false),
-            ("to-link", "to-file", false),
-            ("loop", "loop", false),
-            ("to-nothing", "missing", true),
-            ("to-null", "/dev/null", true),
-        ] {
-            std::os::unix::fs::symlink(destination, dir.join(name)).unwrap();
-            assert_eq!(check_link(&dir.join(name)).is_ok(), is_accepted, "{name}");
-        }
-        std::os::unix::fs::symlink(".", dir.join("linked-dir")).unwrap();
-        for name in ["real", "missing", "linked-dir/real"] {
-            check_link(&dir.join(name)).unwrap();
-        }
     }
 
     #[test]

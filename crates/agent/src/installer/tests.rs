@@ -1,9 +1,4 @@
-use std::{
-    env, fs,
-    os::unix::fs::{PermissionsExt as _, symlink},
-    path::Path,
-    process::Command,
-};
+use std::{env, fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command};
 
 use super::super::value::tests::ring;
 use super::super::value::tests::value;
@@ -116,81 +111,6 @@ async fn render_error_changes_no_file_and_obsolete_files_are_removed() {
     assert!(dir.join("pgpass").exists(), "the old file stays until then");
     installer.install(&value("one-line")).await.unwrap();
     assert!(dir.join("db.json").exists() && !dir.join("pgpass").exists());
-}
-
-const JSON_AND_ENV: [(&str, FileFormat); 2] = [("db.json", FileFormat::Json), ("db.env", FileFormat::Env)];
-
-/// Moves `db.env` to `real.env`, and leaves a link in its place.
-fn move_behind_link(dir: &Path) {
-    fs::rename(dir.join("db.env"), dir.join("real.env")).unwrap();
-    symlink("real.env", dir.join("db.env")).unwrap();
-}
-
-#[tokio::test]
-async fn a_link_to_a_file_is_refused_before_anything_changes() {
-    let dir = tempfile::tempdir().unwrap();
-    let dir = dir.path();
-    fs::write(dir.join("db.env"), "old").unwrap();
-    move_behind_link(dir);
-    let mut installer = start(dir, credential(dir, &JSON_AND_ENV, "echo >>notified"));
-    installer.stage(&[&value("s3cret-word")]).await.unwrap();
-    let message = installer.install(&value("s3cret-word")).await.unwrap_err().to_string();
-    assert!(message.contains("db.env` is a symbolic link"), "{message}");
-    assert_eq!(installer.installed("orders-db"), None);
-    assert!(
-        dir.join("db.env").is_symlink() && !dir.join("db.json").exists() && !dir.join("notified").exists()
-    );
-    let saved = crate::state::read_state(&dir.join("state")).unwrap();
-    assert_eq!(saved.credentials["orders-db"].problem, Some(message));
-
-    fs::remove_file(dir.join("db.env")).unwrap();
-    installer.install(&value("s3cret-word")).await.unwrap();
-    assert_eq!(installer.installed("orders-db"), Some(InstalledValue { version: 3, is_in_use: true }));
-    assert_eq!(fs::read_to_string(dir.join("real.env")).unwrap(), "old");
-}
-
-#[tokio::test]
-async fn a_link_to_nothing_is_replaced() {
-    let dir = tempfile::tempdir().unwrap();
-    let dir = dir.path();
-    symlink("real.env", dir.join("db.env")).unwrap();
-    let mut installer = start(dir, credential(dir, &JSON_AND_ENV, "true"));
-    installer.install(&value("s3cret-word")).await.unwrap();
-    assert!(!dir.join("db.env").is_symlink() && !dir.join("real.env").exists());
-}
-
-#[tokio::test]
-async fn a_link_that_appears_later_is_kept_when_its_destination_is_configured() {
-    let dir = tempfile::tempdir().unwrap();
-    let dir = dir.path();
-    let mut installer = start(dir, credential(dir, &JSON_AND_ENV, "true"));
-    installer.install(&value("s3cret-word")).await.unwrap();
-    move_behind_link(dir);
-    installer.install(&version(4, "next-word")).await.unwrap_err();
-    assert_eq!(installer.installed("orders-db"), Some(InstalledValue { version: 3, is_in_use: true }));
-    drop(installer);
-
-    let mut installer = start(dir, credential(dir, &[("real.env", FileFormat::Env)], "true"));
-    installer.install(&value("s3cret-word")).await.unwrap();
-    installer.install(&version(4, "next-word")).await.unwrap();
-    assert!(fs::read_to_string(dir.join("db.env")).unwrap().contains("next-word"));
-}
-
-#[tokio::test]
-async fn a_withdrawal_removes_the_other_files_and_fails_until_a_link_is_gone() {
-    let dir = tempfile::tempdir().unwrap();
-    let dir = dir.path();
-    let mut installer = start(dir, credential(dir, &JSON_AND_ENV, "echo v$REVOLVE_VERSION >>notified"));
-    installer.install(&value("s3cret-word")).await.unwrap();
-    move_behind_link(dir);
-    let message = installer.withdraw("orders-db").await.unwrap_err().to_string();
-    assert!(message.contains("db.env` is a symbolic link"), "{message}");
-    assert!(dir.join("db.env").is_symlink() && !dir.join("db.json").exists());
-    assert!(!installer.installed("orders-db").unwrap().is_in_use);
-
-    fs::remove_file(dir.join("db.env")).unwrap();
-    installer.withdraw("orders-db").await.unwrap();
-    assert_eq!(fs::read_to_string(dir.join("notified")).unwrap(), "v3\nv\n");
 }
 
 #[tokio::test]
