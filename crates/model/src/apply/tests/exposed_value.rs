@@ -3,12 +3,13 @@
 use super::{
     evidence::check_of_second_version,
     incident::report,
+    key_ring::unknown_replicas::{acknowledge_as, lose_instance},
     machine::{Machine, consumer, name, revoke, schedule},
     overlap_watch::{OVERLAP, acknowledge, findings, idle, with_store},
 };
 use crate::{
     caps,
-    command::{RaiseLevel, RecordDeparture, RecordSecretRead},
+    command::{ForgetInstances, RaiseLevel, RecordDeparture, RecordSecretRead},
     features::leaks::fingerprint::LeakSubject,
     feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
@@ -179,4 +180,61 @@ fn a_refusal_that_is_reported_after_the_deadline_does_not_delay_the_next_attempt
     machine.wait(Span::seconds(1));
     machine.finish(Job::Rotation(id), fence, refusal(25));
     assert_eq!(machine.run(id), [Step::Retire, Step::Sever, Step::ProveRefused]);
+}
+
+/// One instance was lost before the rotation, and the other one has switched a minute ago.
+fn with_lost_instance(exposure: Exposure, mut machine: Machine) -> (Machine, RotationId, Time) {
+    lose_instance(&mut machine);
+    let (id, deadline) = exposure.start_overlap(&mut machine);
+    acknowledge_as(&mut machine, &["b"]);
+    work_for(&mut machine, id, Span::minutes(1), &idle());
+    assert!(machine.version_state(1).is_live(), "{exposure:?}");
+    (machine, id, deadline)
+}
+
+#[test]
+fn an_exposed_value_is_kept_until_the_deadline_for_a_lost_instance() {
+    for exposure in EXPOSURES {
+        for action in ACTIONS {
+            for has_store in [false, true] {
+                let case = format!("{exposure:?}, {action:?}, {has_store}");
+                let (mut machine, id, deadline) =
+                    with_lost_instance(exposure, with_consumer(action, has_store));
+                work_for(&mut machine, id, Span::hours(2), &idle());
+                assert_eq!((machine.now, machine.credential().current), (deadline, Some(2)), "{case}");
+                machine.run(id);
+                if exposure.is_leak {
+                    let leak = machine.state.incidents().values().next().unwrap();
+                    assert_eq!((leak.switched_at, leak.closed_at), (None, Some(deadline)), "{case}");
+                } else {
+                    let history = machine.rotation(id).history;
+                    assert!(history.iter().any(|it| it.note.describe().contains("edge/a")), "{case}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn an_exposed_value_ends_once_a_lost_instance_is_forgotten() {
+    for exposure in EXPOSURES {
+        let (mut machine, id, _) = with_lost_instance(exposure, with_consumer(OverlapEndAction::Hold, false));
+        machine.ok(ForgetInstances { consumer: name("edge"), reason: "decommissioned".into() });
+        machine.run(id);
+        assert!(!machine.version_state(1).is_live(), "{exposure:?}");
+    }
+}
+
+#[test]
+fn a_lost_instance_delays_neither_a_revocation_nor_the_replacement_of_the_new_version() {
+    assert_yields(|exposure| with_lost_instance(exposure, with_consumer(OverlapEndAction::Hold, false)));
+}
+
+#[test]
+fn a_lost_instance_does_not_override_the_policy_for_a_consumer_that_has_not_switched() {
+    let mut machine = with_consumer(OverlapEndAction::Hold, false);
+    lose_instance(&mut machine);
+    let (id, deadline) = EXPOSURES[0].start_overlap(&mut machine);
+    machine.wait_until(deadline);
+    assert_eq!(machine.stage(id), RotationStage::Quarantined);
 }

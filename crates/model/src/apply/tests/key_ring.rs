@@ -1,6 +1,6 @@
 //! The three phases of a key ring's rotation.
 
-mod unknown_replicas;
+pub(super) mod unknown_replicas;
 
 use super::{
     Machine,

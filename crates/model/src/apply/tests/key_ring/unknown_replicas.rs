@@ -42,7 +42,7 @@ fn keep_polling(machine: &mut Machine, instances: &[&str]) {
     }
 }
 
-fn lose_instance(machine: &mut Machine) {
+pub(in crate::apply::tests) fn lose_instance(machine: &mut Machine) {
     keep_polling(machine, &["a", "b"]);
     keep_polling(machine, &["b"]);
 }
@@ -63,7 +63,7 @@ fn rotate(machine: &mut Machine, instances: &[&str]) -> RotationId {
     id
 }
 
-fn acknowledge_as(machine: &mut Machine, instances: &[&str]) {
+pub(in crate::apply::tests) fn acknowledge_as(machine: &mut Machine, instances: &[&str]) {
     machine.deliver("edge");
     for instance in instances {
         let (receipt, ranges) = (Receipt::Enforced, vec![(1, machine.state.revision())]);
