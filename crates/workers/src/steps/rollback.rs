@@ -1,7 +1,8 @@
 //! Undoes what an aborted rotation has done, and nothing more.
 
-use std::ops::ControlFlow;
+use std::{ops::ControlFlow, time::Duration};
 
+use futures::future::join_all;
 use model::{
     process::attempt::{FailureClass, PlaceObservation, StepOutcome, UnfinishedStep, VersionObservation},
     time::Span,
@@ -10,6 +11,7 @@ use provider_sdk::{
     Fault, KeyRules, Login, Probe, Provider, RetireRequest, ValueOrigin, bundle::Bundle,
     store::find_store_kind,
 };
+use tokio::time::Instant;
 
 use super::{
     StepTools, describe_closed_sessions, done, join_notes,
@@ -26,7 +28,7 @@ use super::{
 };
 use crate::{
     crash::crash_point,
-    deadline::at_most,
+    deadline::{self, at_most},
     placement::StorePlacement,
     task::{InstallProgress, OpenedVersion, RotationContext, StepTask},
 };
@@ -379,33 +381,47 @@ async fn is_accepted(
     }
 }
 
-/// Returns a note for each secret that was left alone because it is no longer the credential's.
+/// Restores every store, even if one fails. Returns a note for each secret that was left alone or is repaired later.
 async fn restore_stores(
     task: &StepTask,
     rotation: &RotationContext,
     tools: &dyn StepTools,
     candidate: &OpenedVersion,
 ) -> Result<Vec<String>, Fault> {
-    let mut notes = Vec::new();
     let previous = rotation.current.as_ref().map(|version| bundle(task, rotation, version)).transpose()?;
     let bundle = bundle(task, rotation, candidate)?;
-    for placement in &rotation.placements {
-        let restore = Box::pin(restore_store(tools, placement, &bundle, previous.as_ref()));
-        // The reverse overlap repairs such a store, and keeps the aborted version working until it has.
-        let is_repaired_later = rotation.is_reverting
+    // The reverse overlap repairs such a store, and keeps the aborted version working until it has.
+    let is_repaired_later = |placement: &StorePlacement| {
+        rotation.is_reverting
             && rotation.proof.stores.is_some()
-            && find_store_kind(&placement.store.kind).is_ok_and(|kind| kind.can_read_back());
-        if !is_repaired_later {
-            notes.extend(restore.await?);
-            continue;
-        }
-        let restored = at_most(STORE_TIMEOUT, restore).await.unwrap_or_else(|| {
+            && find_store_kind(&placement.store.kind).is_ok_and(|kind| kind.can_read_back())
+    };
+    let mut restores = Vec::new();
+    for placement in &rotation.placements {
+        let limit = store_time_limit(task.failures == 0 || is_repaired_later(placement));
+        restores.push(at_most(limit, Box::pin(restore_store(tools, placement, &bundle, previous.as_ref()))));
+    }
+    let results = join_all(restores).await;
+    let mut notes = Vec::new();
+    for (placement, result) in rotation.placements.iter().zip(results) {
+        let restored = result.unwrap_or_else(|| {
             let fault = Fault::unreachable("the store does not respond");
             Err(with_store_context(fault, placement.store.name.as_str(), &placement.path))
         });
-        notes.extend(restored.unwrap_or_else(|fault| Some(format!("will retry {}", fault.message))));
+        match restored {
+            Err(fault) if is_repaired_later(placement) => notes.push(format!("will retry {}", fault.message)),
+            other => notes.extend(other?),
+        }
     }
     Ok(notes)
+}
+
+/// Consumers switch back only once the step reports that a store is at fault, so a store must time out before the step
+/// does. A retry gets most of the step's time, so that a store that is merely slow succeeds.
+fn store_time_limit(are_consumers_waiting: bool) -> Duration {
+    let Some(end) = deadline::current() else { return STORE_TIMEOUT };
+    let remaining = end.saturating_duration_since(Instant::now());
+    if are_consumers_waiting { STORE_TIMEOUT.min(remaining / 2) } else { remaining / 10 * 9 }
 }
 
 /// Returns a note if the secret is left as it is, because it is no longer this credential's.

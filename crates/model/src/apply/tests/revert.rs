@@ -18,7 +18,7 @@ use crate::{
     name::RotationId,
     outcome::CommandEffect,
     process::{
-        attempt::{FailureClass, Job, Step, StepFailure, StepOutcome},
+        attempt::{FailureClass, Job, Step, StepFailure, StepOutcome, UnfinishedStep},
         rotation::{RotationCause, RotationStage},
     },
     resource::{
@@ -279,4 +279,14 @@ fn consumers_are_served_a_version_that_works_while_a_rollback_waits_for_a_store(
             assert_eq!(machine.credential().current, Some(1), "{case}");
         }
     }
+}
+
+#[test]
+fn a_rollback_that_is_given_up_after_consumers_have_switched_back_publishes_the_candidate_again() {
+    let (mut machine, id) =
+        failing_rollback(single(), Level::SIXTH, store_failure(FailureClass::Unreachable));
+    machine.attempt(Job::Rotation(id), Step::Rollback, StepOutcome::Unfinished(UnfinishedStep::Irreversible));
+    machine.perform(id, &[Step::Probe, Step::Verify, Step::Publish]);
+    assert_eq!((machine.credential().current, machine.version_state(1)), (Some(2), VersionState::Tainted));
+    assert_eq!(machine.feed().last(), Some(&CredentialRotated));
 }

@@ -6,7 +6,7 @@ use crate::{
     hooks::{self, CoreEvent},
     level::Level,
     process::{
-        attempt::{Job, PlaceStatus},
+        attempt::{Job, PlaceStatus, StepOutcome},
         rotation::{Rotation, RotationOrder, RotationStage},
     },
     resource::credential::{Version, VersionState},
@@ -69,6 +69,33 @@ impl State {
         if is_urgent {
             self.publish_candidate(rotation);
         }
+    }
+
+    /// A rollback reaches the stores only once the old version works again, which with one user has ended the new one. So
+    /// from feature level 6 on, consumers get the old version while a store is still retried. The end of the rollback
+    /// announces it again, for the consumers that read that store.
+    pub(super) fn roll_back_despite_stores(&mut self, rotation: &mut Rotation, outcome: &StepOutcome) {
+        let is_target_restored = rotation.stage == RotationStage::Rollback
+            && rotation.ring.is_none()
+            && rotation.completed_stages.contains(RotationStage::Install)
+            && matches!(outcome, StepOutcome::Failed { failure, .. } if failure.is_at_store);
+        // With a reverse overlap, the new version keeps working.
+        if self.level() < Level::SIXTH
+            || !is_target_restored
+            || rotation.reverting.is_some()
+            || !self.is_candidate_published(rotation)
+        {
+            return;
+        }
+        let Some(previous) = self.version_in_use(rotation) else { return };
+        self.update_versions(rotation, rotation.to, |version| version.state = VersionState::Tainted);
+        self.update_versions(rotation, Some(previous), |version| version.state = VersionState::Active);
+        self.set_current_version(&rotation.credential, Some(previous));
+        // If the rollback is given up, the candidate has to be published again before the old version may end.
+        rotation.completed_stages = rotation.completed_stages.without(RotationStage::Publish);
+        let subject = EventSubject::Version { credential: rotation.credential.clone(), version: previous };
+        let (kind, ack_within) = (EventKind::CredentialRestored, rotation.policy.ack_within);
+        self.append_event(kind, subject, ReasonCode::Unspecified, None, ack_within);
     }
 
     /// Whether the candidate is current and announced already, as it is after [`Self::publish_despite_stores`].

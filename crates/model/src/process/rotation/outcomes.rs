@@ -130,6 +130,7 @@ impl State {
             (rotation.is_acknowledged, rotation.used_by) = (false, String::new());
         }
         rotation.completed_stages = completed;
+        self.roll_back_despite_stores(&mut rotation, outcome);
         let next = self.repeat_early_ending(&mut rotation, next);
         self.enter_rotation_stage(rotation, next);
         Ok(CommandEffect::Changed)
