@@ -263,7 +263,10 @@ fn overlap_reason(state: &State, rotation: &Rotation) -> (WaitCode, &'static str
             WaitCode::OverlapForStoreReaders,
             "the readers of a store (set the schedule's `overlapMin` to the time they need)",
         )
-    } else if state.required_consumers_of(rotation).next().is_none() || state.is_timed_overlap(rotation) {
+    } else if state.required_consumers_of(rotation).next().is_none()
+        || state.is_timed_overlap(rotation)
+        || state.keeps_exposed_value_for_lost_instance(rotation)
+    {
         (WaitCode::FullOverlap, "the end of the overlap")
     } else if state.awaits_first_use(rotation) && rotation.used_by.is_empty() {
         (WaitCode::FirstUse, FIRST_USE_TEXT)

@@ -1,7 +1,8 @@
 //! From feature level 6 on, a value that has leaked, or that a person who has left knows, is kept for applications that would
 //! otherwise go down.
 //!
-//! - It is kept while the target does not accept the new login.
+//! - It is kept while the target does not accept the new login, and while [a lost instance](crate::feed::lost_instance)
+//!   may use it. That does not make the overlap a timed one, so the policy still decides about a consumer that is awaited.
 //! - It is never kept beyond the overlap's deadline. A revocation ends it at once, also that at the deadline of a leak.
 //! - It is not kept if the current version is exposed too, because the replacement of that has to wait for this rotation.
 
@@ -29,6 +30,21 @@ impl State {
         may_keep.then_some(deadline)
     }
 
+    /// Whether the overlap of an exposed value goes on because a lost instance may use that value.
+    #[must_use]
+    pub fn keeps_exposed_value_for_lost_instance(&self, rotation: &Rotation) -> bool {
+        self.exposed_value_deadline(rotation).is_some() && self.must_await_lost_instance(rotation)
+    }
+
+    /// Whether a lost instance may use the old value, and is awaited even if that value is exposed.
+    pub(crate) fn must_await_lost_instance(&self, rotation: &Rotation) -> bool {
+        if self.level() < Level::SIXTH || self.is_current_exposed(&rotation.credential) {
+            return false;
+        }
+        self.credentials().get(&rotation.credential).is_some_and(|it| self.has_plain_overlap(it, rotation))
+            && !self.lost_instances_of(rotation).is_empty()
+    }
+
     /// Whether a leaked old version has to stay, because a test has shown that the current one cannot take its place.
     pub(crate) fn is_replacement_faulty(&self, credential: &Credential) -> bool {
         if self.level() < Level::SIXTH || self.is_current_exposed(&credential.name) {
@@ -43,7 +59,8 @@ impl State {
     /// Whether the rotation may be waiting for one of the reasons above, and has to decide that again.
     pub(super) fn may_be_keeping_old_value(&self, rotation: &Rotation) -> bool {
         let last_failure = rotation.progress.retry.last_failure.as_ref();
-        rotation.stage == RotationStage::Retire && last_failure.is_some_and(|it| it.kept.is_some())
+        (rotation.stage == RotationStage::Retire && last_failure.is_some_and(|it| it.kept.is_some()))
+            || (rotation.stage == RotationStage::Drain && !self.lost_instances_of(rotation).is_empty())
     }
 
     /// Shortens the pause after a test that has kept an exposed value, so that the value ends on time.

@@ -7,9 +7,9 @@
 //!   [take over](super::takeover) such an overlap. From level 5 on, the overlap of an abort also runs
 //!   its full length if a gate or a store's reader may be using the aborted version without having acknowledged it.
 //! - From level 6 on, it also runs its full length while [a lost instance](crate::feed::lost_instance) or
-//!   [an unnamed replica](crate::feed::unnamed_streams) may use the old version, unless that version is exposed. A
-//!   rotation that has no deadline, as of a key ring or a served certificate, waits for them for `overlapMax`.
-//!   The same applies to [a late consumer](super::late_consumers).
+//!   [an unnamed replica](crate::feed::unnamed_streams) may use the old version, unless that version is
+//!   [exposed](super::exposed_value). A rotation that has no deadline, as of a key ring or a served certificate, waits for
+//!   them for `overlapMax`. The same applies to [a late consumer](super::late_consumers).
 //! - From level 6 on, consumers that read from Revolve do not represent the readers of a store. Those get the full
 //!   overlap, or the schedule's `overlapMin` if it has one.
 //! - If it expires with a consumer missing or the old version in use, the policy decides: retire, hold or abort.
@@ -241,7 +241,7 @@ impl State {
             return;
         }
         let is_timed = self.waits_for_overlap_deadline(rotation);
-        if is_timed && !is_expired {
+        if (is_timed && !is_expired) || self.keeps_exposed_value_for_lost_instance(rotation) {
             return self.continue_overlap(id);
         }
         let is_used = !rotation.used_by.is_empty() || self.awaits_first_use(rotation);
@@ -429,7 +429,7 @@ impl State {
     }
 
     /// Whether both versions work until a deadline. Key rings and served certificates have their own rules.
-    fn has_plain_overlap(&self, credential: &Credential, rotation: &Rotation) -> bool {
+    pub(super) fn has_plain_overlap(&self, credential: &Credential, rotation: &Rotation) -> bool {
         credential.strategy.has_overlap()
             && rotation.ring.is_none()
             && !self.has_served_certificate(&credential.name)

@@ -25,7 +25,7 @@ use crate::{
     process::rotation::{Rotation, RotationCause},
     resource::{
         consumer::Consumer,
-        credential::{LeakAction, VersionState},
+        credential::{Credential, LeakAction, VersionState},
         schedule::RotationPolicy,
     },
     state::Timer,
@@ -183,15 +183,19 @@ impl State {
         if credential.current.is_none() || is_up_to_date {
             return;
         }
-        let ids = credential.rotation.into_iter().chain(self.index.ended_rotations_of(name));
-        let rotation = ids.filter_map(|id| self.rotations().get(&id)).find(|row| row.to == newer);
-        let revision = newer.and(rotation).and_then(|rotation| rotation.published_revision);
+        let rotation = newer.and_then(|newer| self.rotation_to_version(credential, newer));
+        let revision = rotation.and_then(|rotation| rotation.published_revision);
         let at =
             revision.and_then(|revision| self.events().get(&revision)).map_or(self.now(), |event| event.at);
         self.update_leak(id, |leak| {
             (leak.replacement, leak.replacement_revision) = (newer, revision);
             (leak.replaced_at, leak.switched_at) = (newer.is_some().then_some(at), None);
         });
+    }
+
+    fn rotation_to_version(&self, credential: &Credential, number: u32) -> Option<&Rotation> {
+        let ids = credential.rotation.into_iter().chain(self.index.ended_rotations_of(&credential.name));
+        ids.filter_map(|id| self.rotations().get(&id)).find(|row| row.to == Some(number))
     }
 
     /// Records when the last required consumer has switched to the replacement.
@@ -202,9 +206,16 @@ impl State {
             && self.consumers_of_replacement(leak).next().is_some()
             && !self.is_switch_delayed_by_hold(leak)
             && !self.has_late_consumer(leak)
+            && !self.is_switch_delayed_by_lost_instance(leak)
         {
             self.update_leak(id, |leak| leak.switched_at = Some(now));
         }
+    }
+
+    fn is_switch_delayed_by_lost_instance(&self, leak: &Leak) -> bool {
+        let replacement = self.leaked_credential(&leak.found).zip(leak.replacement);
+        let rotation = replacement.and_then(|(row, number)| self.rotation_to_version(row, number));
+        rotation.is_some_and(|it| self.must_await_lost_instance(it))
     }
 
     /// Whether a required consumer was never sent the replacement, and so cannot report its switch.
