@@ -282,16 +282,15 @@ fn a_revocation_allows_for_a_late_install_from_before_the_rotation_that_it_inter
 }
 
 #[test]
-fn a_rotation_that_takes_over_an_overlap_waits_for_an_earlier_install() {
+fn a_renewal_that_takes_over_an_overlap_does_not_wait_for_an_earlier_install() {
     let mut machine = estate(alternating(), Level::SIXTH);
     let first = machine.trigger();
     machine.perform(first, &[Step::Prepare]);
     machine.attempt(Job::Rotation(first), Step::Install, unknown());
     machine.attempt(Job::Rotation(first), Step::Probe, probed(Liveness::Live));
     machine.run(first);
-    let (deadline, next) = (machine.rotation(first).progress.retry.settled_by, machine.trigger());
-    machine.refused(Code::NotYet, begin(Job::Rotation(next), Step::Retire));
-    machine.wait_until(deadline);
+    assert!(machine.rotation(first).progress.retry.settled_by > machine.now);
+    let next = machine.trigger();
     machine.perform(next, &[Step::Retire, Step::Sever, Step::ProveRefused, Step::Prepare]);
 }
 

@@ -128,9 +128,12 @@ impl State {
             return;
         }
         let ends_first = rotation.order != RotationOrder::OverlapFirst;
+        // A rotation that takes over an overlap ends and reuses the old user, while the request was for the current one.
+        let changes_other_user =
+            ends_first && matches!(credential.strategy, Strategy::AlternatingUsers { .. });
         if ends_first && rotation.cause == RotationCause::Revoked {
             rotation.retire_again_at = Some(deadline);
-        } else {
+        } else if !changes_other_user {
             rotation.progress.retry.not_before = deadline;
         }
         rotation.progress.retry.settled_by = deadline;
