@@ -2,6 +2,7 @@
 
 use super::{
     Machine,
+    incident::report,
     instances::Rollout,
     machine::{alternating, consumer, credential, overlapping, revoke, schedule, single},
     name,
@@ -10,6 +11,7 @@ use crate::{
     command::{
         AbortRotation, PutCredential, PutStore, RaiseLevel, RecordDeparture, RecordSecretRead, RetryRotation,
     },
+    features::leaks::fingerprint::LeakSubject,
     feed::event::{
         EventKind::{CredentialRestored, CredentialRevoked, CredentialRotated},
         ReasonCode, RevocationSubject,
@@ -22,7 +24,7 @@ use crate::{
         rotation::{RotationCause, RotationStage},
     },
     resource::{
-        credential::{SecretPlacement, Strategy, VersionState},
+        credential::{LeakAction, SecretPlacement, Strategy, VersionState},
         schedule::OverlapEndAction,
     },
     time::Span,
@@ -279,6 +281,16 @@ fn consumers_are_served_a_version_that_works_while_a_rollback_waits_for_a_store(
             assert_eq!(machine.credential().current, Some(1), "{case}");
         }
     }
+}
+
+#[test]
+fn a_value_that_leaks_during_a_rollback_is_replaced_after_it() {
+    let (mut machine, id) =
+        failing_rollback(single(), Level::SIXTH, store_failure(FailureClass::Unreachable));
+    machine.ok(report(LeakSubject::Version(name("orders-db"), 1), Some(LeakAction::ReplaceFirst)));
+    machine.run(id);
+    let next = machine.credential().rotation.map(|next| (next == id, machine.rotation(next).cause));
+    assert_eq!(next, Some((false, RotationCause::Leak)));
 }
 
 #[test]

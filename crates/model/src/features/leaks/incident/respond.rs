@@ -150,9 +150,15 @@ impl State {
         if let Some(id) = blocking {
             self.waive_reader_guard(id);
         }
+        // A rollback returns to the leaked version, so the replacement starts after it.
+        let leads_away = |running: &Rotation| {
+            running.from == Some(*number)
+                && running.cause != RotationCause::Revoked
+                && (self.level() < Level::SIXTH || !running.is_aborting())
+        };
         let id = match blocking.and_then(|id| self.rotations().get(&id)) {
             None => self.start_requested_rotation(name, RotationCause::Leak, self.rotation_policy_of(name)),
-            Some(running) if running.from == Some(*number) && running.cause != RotationCause::Revoked => {
+            Some(running) if leads_away(running) => {
                 let id = running.id;
                 self.write_rotation(Rotation {
                     cause: RotationCause::Leak,
