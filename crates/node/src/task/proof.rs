@@ -24,7 +24,6 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
     });
     let open_rotation = credential.rotation.and_then(|id| state.rotations().get(&id));
     let in_use = state.version_in_use(rotation).as_ref().and_then(version);
-    let must_confirm_idle = state.must_confirm_idle(rotation);
     ProofContext {
         keeps_evidence: state.keeps_evidence(),
         now: state.now(),
@@ -50,7 +49,7 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
         stores: None,
         store_change: rotation.readers.store_change.clone(),
         stores_written_ago: state.now().since(state.last_store_write(rotation)),
-        must_confirm_idle,
+        must_confirm_idle: state.must_confirm_idle(rotation),
         must_match_old_version: state.must_match_old_version(rotation),
         must_match_new_version: state.must_match_new_version(rotation),
         fallback_user: state.fallback_user_of(rotation),
@@ -65,8 +64,7 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
         other_holders: std::collections::BTreeMap::new(),
         dropped_roots: Vec::new(),
         root_needed_by: Vec::new(),
-        counts_idle_sessions: must_confirm_idle
-            || (rotation.watch.is_active && state.is_timed_overlap(rotation)),
+        counts_idle_sessions: state.counts_idle_sessions(rotation),
         started_ago: state.now().since(rotation.started),
         verified_age: in_use.filter(|old| !old.is_adopted()).map(|old| state.now().since(old.created)),
     }

@@ -171,6 +171,12 @@ impl State {
             && !is_overdue
     }
 
+    /// Whether an idle session counts as use of the old version, because no consumer confirms that it has been abandoned.
+    #[must_use]
+    pub fn counts_idle_sessions(&self, rotation: &Rotation) -> bool {
+        self.must_confirm_idle(rotation) || (rotation.watch.is_active && self.is_timed_overlap(rotation))
+    }
+
     /// Whether the check that [`Self::must_confirm_idle`] asks for has found the old version in use.
     #[must_use]
     pub fn is_retirement_waiting_for_users(&self, rotation: &Rotation) -> bool {
