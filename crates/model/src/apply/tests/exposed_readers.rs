@@ -42,6 +42,42 @@ fn a_leaked_version_is_kept_for_store_readers_until_its_deadline_at_most() {
 }
 
 #[test]
+fn an_idle_session_keeps_an_exposed_value_until_its_deadline_only_if_there_is_a_store() {
+    for (cause, has_store, overlap_min, minutes) in [
+        (RotationCause::Leak, true, Span(0), 5),
+        (RotationCause::Leak, true, Span::minutes(2), 5),
+        (RotationCause::Leak, false, Span(0), 0),
+        (RotationCause::Departure, true, Span(0), 60),
+        (RotationCause::Departure, true, Span::minutes(2), 60),
+        (RotationCause::Departure, false, Span(0), 0),
+    ] {
+        let mut machine = if has_store {
+            with_store(Span::hours(1), overlap_min, Level::NEWEST, OverlapEndAction::Hold)
+        } else {
+            let mut machine = Machine::alternating();
+            machine.ok(RaiseLevel { to: Level::NEWEST });
+            machine
+        };
+        machine.ok(consumer("edge", true));
+        if cause == RotationCause::Leak {
+            machine.ok(report(LeakSubject::Version(name("orders-db"), 1), Some(LeakAction::ReplaceFirst)));
+        } else {
+            let (credential, address) = (name("orders-db"), String::new());
+            machine.ok_by("ada", RecordSecretRead { credential, version: 1, reader: None, address });
+            machine.ok(RecordDeparture { owner: "ada".into(), has_left: true, reason: "left".into() });
+        }
+        let (id, start) = (machine.credential().rotation.unwrap(), machine.now);
+        machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
+        acknowledge(&mut machine, id);
+        let is_reported = machine.state.counts_idle_sessions(&machine.rotation(id));
+        let outcome = if is_reported { in_use() } else { idle() };
+        watch_for(&mut machine, id, Span::hours(2), &outcome);
+        let case = format!("{cause:?}, {has_store}, {overlap_min}");
+        assert_eq!(machine.now.since(start).0 / Span::minutes(1).0, minutes, "{case}");
+    }
+}
+
+#[test]
 fn a_departure_lets_a_running_overlap_cover_the_caches_of_store_readers() {
     for version in [1, 2] {
         let (mut machine, id) = in_overlap_of(Span::hours(9), Level::NEWEST, OverlapEndAction::Hold, false);
