@@ -174,7 +174,11 @@ impl State {
     /// Whether an idle session counts as use of the old version, because no consumer confirms that it has been abandoned.
     #[must_use]
     pub fn counts_idle_sessions(&self, rotation: &Rotation) -> bool {
-        self.must_confirm_idle(rotation) || (rotation.watch.is_active && self.is_timed_overlap(rotation))
+        // The overlap of an exposed value is not timed for the readers of a store, so only their sessions protect them.
+        let may_keep_for_readers = self.exposed_value_deadline(rotation).is_some()
+            && self.credentials().get(&rotation.credential).is_some_and(|it| !it.stores.is_empty());
+        self.must_confirm_idle(rotation)
+            || (rotation.watch.is_active && (may_keep_for_readers || self.is_timed_overlap(rotation)))
     }
 
     /// Whether the check that [`Self::must_confirm_idle`] asks for has found the old version in use.
