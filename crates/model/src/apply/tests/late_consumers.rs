@@ -118,6 +118,18 @@ fn a_consumer_that_is_removed_before_it_has_switched_may_be_declared_again() {
 }
 
 #[test]
+fn a_routine_rotation_does_not_take_over_while_a_removed_consumer_may_return() {
+    let (mut machine, id) = overlap_with(Level::NEWEST, &["app"]);
+    machine.ok(RemoveConsumer { name: name("app") });
+    watch_for(&mut machine, id, Span::minutes(1), &idle());
+    let refusal = machine.send("alice", TriggerSchedule { name: name("nightly") }).unwrap_err();
+    assert!(refusal.message.contains("was removed before it had switched"), "{refusal:?}");
+    watch_for(&mut machine, id, Span::minutes(2), &idle());
+    let next = machine.trigger();
+    assert_eq!(machine.stage(next), RotationStage::Retire);
+}
+
+#[test]
 fn a_removal_adds_no_wait_after_a_switch_or_a_waiver_or_below_level_6() {
     for (level, removed) in [(Level::FIFTH, "app"), (Level::SIXTH, "app"), (Level::SIXTH, "edge")] {
         let (mut machine, id) = overlap_with(level, &["edge", "app"]);
