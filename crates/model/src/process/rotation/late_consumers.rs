@@ -5,14 +5,15 @@
 //! - The overlap runs its full length for a late consumer, unless that consumer is waived. No routine rotation takes over
 //!   such an overlap until the consumer's instances report the new version.
 //! - Tools replace a consumer by removing it and declaring it again. If it has not switched, the rotation therefore waits
-//!   for a short time after the removal, so that the consumer can return as a late one.
+//!   for a short time after the removal, so that the consumer can return as a late one. Neither a request nor a
+//!   schedule takes over the overlap in that time.
 //! - None of this delays a rotation that replaces an exposed value.
 
 use super::{Rotation, RotationStage};
 use crate::{
     State,
     level::Level,
-    name::{ConsumerName, RotationId},
+    name::{ConsumerName, CredentialName, RotationId},
     note::note,
     resource::consumer::Consumer,
     time::{Span, Time},
@@ -49,13 +50,26 @@ impl State {
 
     /// A late consumer that would lose its login if the next rotation took over this overlap.
     pub(super) fn late_consumer_blocking_takeover(&self, rotation: &Rotation) -> Option<&Consumer> {
-        let keeps_old_version = rotation.stage == RotationStage::Drain
-            && !rotation.replaces_exposed_value()
-            && rotation.retiring.iter().any(|number| self.is_live(&rotation.credential, *number));
-        if !keeps_old_version {
+        if !self.is_in_routine_overlap(rotation) {
             return None;
         }
         self.late_consumers_of(rotation).into_iter().find(|it| !self.reports_new_version(it, rotation))
+    }
+
+    /// The credential's rotation and a time, if a takeover before then would end the login of a removed consumer.
+    pub(super) fn removal_blocking_takeover(&self, name: &CredentialName) -> Option<(RotationId, Time)> {
+        let rotation = self.open_rotation_of(name)?;
+        let until = self.removal_grace_of(rotation)?;
+        // A rotation that overtakes another one keeps its old version.
+        let is_overtaken = rotation.ring.is_some() || self.rotation_kept_for_lost_value(name).is_some();
+        (self.is_in_routine_overlap(rotation) && !is_overtaken).then_some((rotation.id, until))
+    }
+
+    /// Whether the rotation is in its overlap, with an old version that still works and is not exposed.
+    fn is_in_routine_overlap(&self, rotation: &Rotation) -> bool {
+        rotation.stage == RotationStage::Drain
+            && !rotation.replaces_exposed_value()
+            && rotation.retiring.iter().any(|number| self.is_live(&rotation.credential, *number))
     }
 
     /// Must be called before a consumer is removed.

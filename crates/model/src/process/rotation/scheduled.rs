@@ -63,6 +63,14 @@ impl Apply for TriggerSchedule {
             );
             return refuse(Code::RotationInFlight, message);
         }
+        if let Some((id, until)) = state.removal_blocking_takeover(&credential.name) {
+            let message = format!(
+                "credential `{}` is being rotated by {id}, and a consumer that was removed before it had switched \
+                 may be declared again until {until}: rotate after that",
+                credential.name
+            );
+            return refuse(Code::RotationInFlight, message);
+        }
         if let Some(identity) = state.locked_identity_of(&credential.name) {
             let message = format!("identity `{identity}` is locked: it gets no new login");
             return refuse(Code::IdentityLocked, message);
@@ -198,7 +206,11 @@ impl State {
             let (rotation, _) = self.overlap_needed_for_caches(credential)?;
             (!matches!(rotation.cause, RotationCause::Due { .. })).then_some(rotation.id)
         };
-        match self.blocking_rotation(credential).or_else(unscheduled) {
+        let awaiting_consumer = || {
+            let (id, _) = self.removal_blocking_takeover(credential)?;
+            (!self.is_renewal_due(credential)).then_some(id)
+        };
+        match self.blocking_rotation(credential).or_else(unscheduled).or_else(awaiting_consumer) {
             Some(rotation) => Some(format!("{rotation} is under way")),
             None if self.is_withdrawn(credential) => Some("it was revoked without a replacement".to_owned()),
             None if self.does_hold_skip_run(credential) => Some("it is on hold".to_owned()),
