@@ -64,6 +64,8 @@ fn describe_next_steps(
     let mut notes = Vec::from_iter(related.map(|hold| describe_hold(&hold.subject, &hold.id)));
     let is_unlocked = lifted.starts_with("identity/") && holds.iter().all(|hold| hold.subject != lifted);
     if is_unlocked {
+        // A lock reuses an earlier hold, so the user may not expect that lifting the hold ends the lock.
+        notes.push(format!("{lifted} is now unlocked, even if it was locked after this hold began."));
         let without_value = credentials.iter().filter(|it| it.current_version == 0);
         notes.extend(without_value.map(|it| describe_missing_value(it)));
     }
@@ -156,6 +158,7 @@ mod tests {
             notes("identity/shop"),
             [
                 describe_hold("version/db@1", "rev-3").as_str(),
+                "identity/shop is now unlocked, even if it was locked after this hold began.",
                 "Credential `cache` has no value. To give it one, run `revolve rotate cache`.",
                 "Credential `queue` has no value yet. Follow its rotation with `revolve rotation get rot-7`.",
             ]
