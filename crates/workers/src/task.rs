@@ -140,6 +140,8 @@ pub struct ProofContext {
     pub must_report_rights: bool,
     /// The version in use has expired, or will expire within the time that a rotation takes.
     pub is_about_to_expire: bool,
+    /// The old password may have ended already, so no store may wait for another.
+    pub must_publish_despite_stores: bool,
     /// See [`provider_sdk::Requirements::started_ago`].
     pub started_ago: Span,
     /// See [`provider_sdk::Requirements::verified_age`].

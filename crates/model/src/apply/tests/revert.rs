@@ -4,7 +4,7 @@ use super::{
     Machine,
     incident::report,
     instances::Rollout,
-    machine::{alternating, consumer, credential, overlapping, revoke, schedule, single},
+    machine::{alternating, consumer, credential, overlapping, revoke, schedule, single, target},
     name,
 };
 use crate::{
@@ -301,4 +301,73 @@ fn a_rollback_that_is_given_up_after_consumers_have_switched_back_publishes_the_
     machine.perform(id, &[Step::Probe, Step::Verify, Step::Publish]);
     assert_eq!((machine.credential().current, machine.version_state(1)), (Some(2), VersionState::Tainted));
     assert_eq!(machine.feed().last(), Some(&CredentialRotated));
+}
+
+/// A rotation whose publication has failed twice at a store. `params` are added to the target.
+fn failing_publication(strategy: Strategy, level: Level, params: &[(&str, &str)]) -> (Machine, RotationId) {
+    let mut machine = Machine::with_credential(strategy.clone());
+    machine.ok(RaiseLevel { to: level });
+    if !params.is_empty() {
+        let mut proxied = target(machine.credential().target.as_str());
+        proxied.params.extend(params.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
+        machine.ok(proxied);
+    }
+    machine.ok(PutStore { name: name("kv"), kind: "vault".into(), params: [].into(), access: None });
+    let stores = vec![SecretPlacement { store: name("kv"), path: "orders".into(), keys: [].into() }];
+    machine.ok(PutCredential { stores, ..credential("orders-db", strategy) });
+    let id = machine.trigger();
+    machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify]);
+    machine.ok(consumer("edge", true));
+    let failure = store_failure(FailureClass::Unreachable);
+    let outcome = StepOutcome::Failed { failure, retry_after: Span(0) }.downgrade_to(level);
+    for _ in 0..2 {
+        machine.attempt(Job::Rotation(id), Step::Publish, outcome.clone());
+        machine.wait_for_retry(id);
+    }
+    (machine, id)
+}
+
+#[test]
+fn consumers_are_served_a_version_that_works_while_a_publication_waits_for_a_store() {
+    let announcements =
+        |machine: &Machine| machine.feed().into_iter().filter(|it| *it == CredentialRotated).count();
+    for strategy in [single(), overlapping(), alternating()] {
+        for level in [Level::FIFTH, Level::SIXTH] {
+            let case = format!("{strategy:?}, {level:?}");
+            let is_served = !strategy.has_overlap() && level == Level::SIXTH;
+            let (mut machine, id) = failing_publication(strategy.clone(), level, &[]);
+            assert_eq!(
+                (machine.stage(id), machine.credential().current, announcements(&machine)),
+                (RotationStage::Publish, Some(if is_served { 2 } else { 1 }), usize::from(is_served)),
+                "{case}"
+            );
+            // A consumer that reads the store has to acknowledge after the store is written.
+            machine.perform(id, &[Step::Publish]);
+            assert_eq!(
+                (machine.stage(id), machine.credential().current, announcements(&machine)),
+                (RotationStage::Drain, Some(2), usize::from(is_served) + 1),
+                "{case}"
+            );
+        }
+    }
+}
+
+#[test]
+fn an_abort_restores_the_old_password_after_a_publication_that_a_store_has_missed() {
+    let (mut machine, id) = failing_publication(single(), Level::SIXTH, &[]);
+    machine.ok(AbortRotation { id, reason: "errors".into() });
+    let failure = store_failure(FailureClass::Unreachable);
+    machine.attempt(Job::Rotation(id), Step::Rollback, StepOutcome::Failed { failure, retry_after: Span(0) });
+    assert_eq!((machine.credential().current, machine.version_state(1)), (Some(1), VersionState::Active));
+    assert_eq!(machine.feed().last(), Some(&CredentialRestored));
+}
+
+#[test]
+fn consumers_keep_their_password_while_a_proxy_may_be_waiting_for_the_store() {
+    for param in
+        [("consumer_auth", "store"), ("consumer_host", "orders.proxy-abc.eu-west-1.rds.amazonaws.com")]
+    {
+        let (machine, _) = failing_publication(single(), Level::SIXTH, &[param]);
+        assert_eq!(machine.credential().current, Some(1), "{param:?}");
+    }
 }

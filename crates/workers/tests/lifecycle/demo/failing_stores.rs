@@ -1,4 +1,4 @@
-//! A rollback with each strategy, while one of the stores fails in each way.
+//! A publication and a rollback with each strategy, while one of the stores fails in each way.
 
 use std::{
     collections::BTreeMap,
@@ -64,6 +64,44 @@ async fn a_rollback_restores_the_target_and_every_healthy_store_although_one_sto
     }
 }
 
+#[tokio::test]
+async fn a_publication_without_an_overlap_reaches_every_healthy_store_although_one_store_fails() {
+    for strategy in [
+        Strategy::SingleUser { username: "app".into() },
+        Strategy::Overlapping { username: "app".into() },
+        Strategy::AlternatingUsers { usernames: ["app_b".into(), "app".into()] },
+    ] {
+        for (broken, failures) in [("down", 0), ("read-only", 0), ("hanging", 0), ("hanging", 1)] {
+            let (fixture, stores) = (Fixture::new().await, RecordingStores::default());
+            let (old, new) = (version(1, "app", "first-one"), version(2, "app", "second-one"));
+            let mut context = RotationContext {
+                strategy: strategy.clone(),
+                placements: Vec::from(["before", broken, "after"].map(placement)),
+                ..rotation(Some(&new), Some(&old))
+            };
+            context.proof.must_publish_despite_stores = !strategy.has_overlap();
+            let mut publish =
+                task(&fixture.target, &fixture.key, Step::Publish, StepSubject::Rotation(context));
+            publish.failures = failures;
+            let within = if broken == "hanging" { HANGING_STEP_TIMEOUT } else { TIMEOUT };
+            let outcome = workers::perform_step(publish, Arc::new(stores.clone()), within).await;
+
+            let case = format!("{strategy:?}, {broken}, {failures} failures: {outcome:?}");
+            let written = stores.0.lock().unwrap().clone();
+            if strategy.has_overlap() {
+                assert_eq!(written, ["before"], "{case}");
+            } else {
+                assert_eq!(written, ["before", "after"], "{case}");
+                assert!(
+                    matches!(&outcome, StepOutcome::Failed { failure, .. } if failure.is_at_store),
+                    "{case}"
+                );
+                assert!(outcome.to_string().contains(broken), "{case}");
+            }
+        }
+    }
+}
+
 fn version(number: u32, user: &str, password: &str) -> OpenedVersion {
     OpenedVersion { number, login: Login::new(user, SecretString::from(password)) }
 }
@@ -83,18 +121,18 @@ fn placement(path: &str) -> StorePlacement {
     }
 }
 
-/// Records the paths that were restored. The path decides whether the store fails, and how. Targets are real.
+/// Records the paths that were written. The path decides whether the store fails, and how. Targets are real.
 #[derive(Clone, Default)]
 struct RecordingStores(Arc<Mutex<Vec<String>>>);
 
 #[async_trait]
 impl Store for RecordingStores {
     async fn stage(&self, _: &str, _: &Bundle) -> Result<(), Fault> {
-        unreachable!("a rollback never stages a secret")
+        Ok(())
     }
 
-    async fn promote(&self, _: &str, _: &Bundle) -> Result<(), Fault> {
-        unreachable!("a rollback never promotes a secret")
+    async fn promote(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
+        self.restore(path, bundle, None).await
     }
 
     async fn restore(&self, path: &str, _: &Bundle, _: Option<&Bundle>) -> Result<(), Fault> {
