@@ -204,7 +204,7 @@ pub async fn follow_rotation(
 }
 
 /// Whether consumers already get the new version although publishing it has failed somewhere. This happens when it
-/// replaces a revoked version.
+/// replaces a version that no longer works.
 pub async fn is_served_despite_failure(
     client: &Client,
     rotation: &v1::Rotation,

@@ -42,7 +42,7 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
             .iter()
             .filter_map(version)
             .any(|old| old.is_about_to_expire(state.now())),
-        must_publish_despite_stores: false,
+        must_publish_despite_stores: state.must_publish_despite_stores(rotation),
         is_switch_in_doubt: state.is_switch_in_doubt(rotation)
             || state.is_searching(rotation)
             || rotation.watch.replica_search.is_running(),

@@ -2,18 +2,21 @@
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use model::{
     process::attempt::{FailureClass, Step, StepOutcome},
     resource::credential::SecretPlacement,
 };
 use provider_sdk::{
     Fault, FaultCause, Provider,
+    bundle::Bundle,
     store::{Store, find_store_kind, key_paths},
 };
 
 use super::{
     StepTools, done, places, proxy,
     readers::STORE_TIMEOUT,
+    rollback::store_time_limit,
     rotation::{bundle, candidate, with_store_context, without_effect},
     stores::{StoredLogins, describe_write_only_stores},
 };
@@ -37,54 +40,28 @@ pub(super) async fn publish(
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
     let bundle = bundle(task, rotation, candidate(rotation)?)?;
-    let (mut first_fault, mut warnings) = (None::<Fault>, Vec::new());
-    for placement in &rotation.placements {
-        let published = async {
-            let store = tools.store(placement).await?;
-            let label = SecretPlacement::label(&placement.store.name, &placement.path);
-            // An urgent rotation has ignored the refusal in `prepare_store`, so its note must name what it overwrites.
-            let stored = if is_urgent(rotation) {
-                read_for_warning(rotation, store.read(&placement.path)).await
-            } else {
-                Ok(None)
-            };
-            if let Ok(Some(stored)) = &stored
-                && let Some(conflict) =
-                    placement.describe_conflict(reader_login(task, rotation, tools), stored, &bundle)
-            {
-                warnings.push(format!("; the readers of {label} may fail: {conflict}"));
-            }
-            if let Err(fault) = check_login_fits(task, rotation, placement, tools) {
-                warnings.push(format!("; the readers of {label} may fail: {}", fault.message));
-            }
-            // Staged again: a store may have been added, or the target have moved, since the install.
-            store.stage(&placement.path, &bundle).await?;
-            crash_point!("publish.staged");
-            store.promote(&placement.path, &bundle).await?;
-            if let Err(fault) = stored {
-                warnings.push(format!(
-                    "; {label} was overwritten without being read, so check its readers: {fault}"
-                ));
-            }
-            // The daily check reports this too, so a failure to read it does not fail the publication.
-            let name = &placement.store.name;
-            match read_for_warning(rotation, store.deletion_time(&placement.path)).await {
-                Ok(None) => {}
-                Ok(Some(time)) => warnings.push(format!("; store `{name}` deletes the value at {time}")),
-                Err(fault) => {
-                    warnings
-                        .push(format!("; it is unknown whether store `{name}` deletes the value: {fault}"));
-                }
-            }
-            Ok::<_, Fault>(())
-        };
-        if let Err(fault) = call_store(task, rotation, placement, published).await {
-            if !is_urgent(rotation) {
-                return Err(Box::pin(undo_partial_write(task, rotation, placement, tools, fault)).await);
-            }
-            // The readers of the other stores need the value now, and must not wait for this one.
-            first_fault.get_or_insert(fault);
+    let mut results = Vec::new();
+    if rotation.proof.must_publish_despite_stores {
+        let mut writes = Vec::new();
+        for placement in &rotation.placements {
+            writes.push(write_store(task, rotation, placement, tools, &bundle));
         }
+        results = join_all(writes).await;
+    } else {
+        for placement in &rotation.placements {
+            match write_store(task, rotation, placement, tools, &bundle).await {
+                (Err(fault), _) if !is_urgent(rotation) => {
+                    return Err(Box::pin(undo_partial_write(task, rotation, placement, tools, fault)).await);
+                }
+                // If the value is urgent, the readers of the other stores must not wait for this one.
+                result => results.push(result),
+            }
+        }
+    }
+    let (mut first_fault, mut warnings) = (None::<Fault>, Vec::new());
+    for (result, store_warnings) in results {
+        first_fault = first_fault.or(result.err());
+        warnings.extend(store_warnings);
     }
     if let Some(mut fault) = first_fault {
         // The next attempt can no longer see what this one has overwritten.
@@ -100,6 +77,63 @@ pub(super) async fn publish(
         return Ok(done(format!("{store_note}; {proxy_note}")));
     }
     Ok(done(store_note))
+}
+
+/// Returns the result with the warnings for the step's note, which apply even if the write has failed.
+async fn write_store(
+    task: &StepTask,
+    rotation: &RotationContext,
+    placement: &StorePlacement,
+    tools: &dyn StepTools,
+    bundle: &Bundle,
+) -> (Result<(), Fault>, Vec<String>) {
+    let mut warnings = Vec::new();
+    let published = Box::pin(async {
+        let store = tools.store(placement).await?;
+        let label = SecretPlacement::label(&placement.store.name, &placement.path);
+        // An urgent rotation has ignored the refusal in `prepare_store`, so its note must name what it overwrites.
+        let stored = if is_urgent(rotation) {
+            read_for_warning(rotation, store.read(&placement.path)).await
+        } else {
+            Ok(None)
+        };
+        if let Ok(Some(stored)) = &stored
+            && let Some(conflict) =
+                placement.describe_conflict(reader_login(task, rotation, tools), stored, bundle)
+        {
+            warnings.push(format!("; the readers of {label} may fail: {conflict}"));
+        }
+        if let Err(fault) = check_login_fits(task, rotation, placement, tools) {
+            warnings.push(format!("; the readers of {label} may fail: {}", fault.message));
+        }
+        // Staged again: a store may have been added, or the target have moved, since the install.
+        store.stage(&placement.path, bundle).await?;
+        crash_point!("publish.staged");
+        store.promote(&placement.path, bundle).await?;
+        if let Err(fault) = stored {
+            warnings
+                .push(format!("; {label} was overwritten without being read, so check its readers: {fault}"));
+        }
+        // The daily check reports this too, so a failure to read it does not fail the publication.
+        let name = &placement.store.name;
+        match read_for_warning(rotation, store.deletion_time(&placement.path)).await {
+            Ok(None) => {}
+            Ok(Some(time)) => warnings.push(format!("; store `{name}` deletes the value at {time}")),
+            Err(fault) => {
+                warnings.push(format!("; it is unknown whether store `{name}` deletes the value: {fault}"));
+            }
+        }
+        Ok::<_, Fault>(())
+    });
+    let limited = async {
+        if !rotation.proof.must_publish_despite_stores {
+            return published.await;
+        }
+        let result = deadline::at_most(store_time_limit(task.failures == 0), published).await;
+        result.unwrap_or_else(|| Err(Fault::unreachable("the store does not respond")))
+    };
+    let result = call_store(task, rotation, placement, limited).await;
+    (result, warnings)
 }
 
 /// A store of single values may have taken the new user name without its password. Puts the old login back, which still

@@ -416,9 +416,9 @@ async fn restore_stores(
     Ok(notes)
 }
 
-/// Consumers switch back only once the step reports that a store is at fault, so a store must time out before the step
+/// Consumers switch only once the step reports that a store is at fault, so a store must time out before the step
 /// does. A retry gets most of the step's time, so that a store that is merely slow succeeds.
-fn store_time_limit(are_consumers_waiting: bool) -> Duration {
+pub(super) fn store_time_limit(are_consumers_waiting: bool) -> Duration {
     let Some(end) = deadline::current() else { return STORE_TIMEOUT };
     let remaining = end.saturating_duration_since(Instant::now());
     if are_consumers_waiting { STORE_TIMEOUT.min(remaining / 2) } else { remaining / 10 * 9 }

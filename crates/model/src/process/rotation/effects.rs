@@ -9,7 +9,10 @@ use crate::{
         attempt::{Job, PlaceStatus, StepOutcome},
         rotation::{Rotation, RotationOrder, RotationStage},
     },
-    resource::credential::{Version, VersionState},
+    resource::{
+        credential::{Version, VersionState},
+        target::Target,
+    },
 };
 
 impl State {
@@ -19,7 +22,10 @@ impl State {
             RotationStage::Verify => {
                 self.update_versions(rotation, rotation.to, |version| version.verified = Some(now))
             }
-            RotationStage::Publish => self.publish_candidate(rotation),
+            RotationStage::Publish => {
+                self.announce_to_store_readers(rotation);
+                self.publish_candidate(rotation);
+            }
             RotationStage::Retire => {
                 self.record_retirement(rotation);
                 self.update_versions(rotation, rotation.retiring.clone(), |version| {
@@ -54,8 +60,41 @@ impl State {
         }
     }
 
+    /// Without an overlap, installing the new password may have ended the old one. So from feature level 6 on, consumers
+    /// and healthy stores do not wait for a store that fails. They do wait behind a proxy that may read that store, because
+    /// it would refuse the new password while its pooled connections still serve the old one.
+    #[must_use]
+    pub fn must_publish_despite_stores(&self, rotation: &Rotation) -> bool {
+        if self.level() < Level::SIXTH {
+            return false;
+        }
+        let Some(credential) = self.credentials().get(&rotation.credential) else { return false };
+        !credential.strategy.has_overlap()
+            && !credential.stores.is_empty()
+            && rotation.from.is_some()
+            && rotation.ring.is_none()
+            && !self.targets().get(&credential.target).is_some_and(may_have_proxy_reading_store)
+    }
+
+    /// A consumer that reads a store may have acknowledged an early publication while that store had the old password.
+    /// The candidate is announced again once every store has it, unless it is on hold, whose end announces it.
+    fn announce_to_store_readers(&mut self, rotation: &mut Rotation) {
+        let Some(to) = rotation.to else { return };
+        if !self.must_publish_despite_stores(rotation)
+            || !self.is_candidate_published(rotation)
+            || self.is_held(&rotation.credential, to)
+        {
+            return;
+        }
+        let subject = EventSubject::Version { credential: rotation.credential.clone(), version: to };
+        let (kind, ack_within) = (EventKind::CredentialRotated, rotation.policy.ack_within);
+        rotation.published_revision =
+            self.append_event(kind, subject, ReasonCode::Superseded, None, ack_within);
+        rotation.switch = None;
+    }
+
     /// From feature level 5 on, the cluster serves the replacement of a value that is revoked or about to expire while a
-    /// store is still retried.
+    /// store is still retried. See also [`Self::must_publish_despite_stores`].
     pub(super) fn publish_despite_stores(&mut self, rotation: &mut Rotation) {
         if !self.keeps_evidence() {
             return;
@@ -66,7 +105,7 @@ impl State {
                 Some(version) => version.is_about_to_expire(self.now()),
                 None => rotation.order == RotationOrder::RevokeFirst,
             };
-        if is_urgent {
+        if is_urgent || self.must_publish_despite_stores(rotation) {
             self.publish_candidate(rotation);
         }
     }
@@ -274,6 +313,16 @@ impl State {
     ) {
         for number in numbers {
             self.update_version(&(rotation.credential.clone(), number), &mut change);
+        }
+    }
+}
+
+/// Unless the target declares where its proxy gets passwords, the host name of an RDS Proxy implies a store.
+fn may_have_proxy_reading_store(target: &Target) -> bool {
+    match target.params.get("consumer_auth") {
+        Some(source) => source.trim() == "store",
+        None => {
+            target.params.get("consumer_host").is_some_and(|host| host.to_lowercase().contains(".proxy-"))
         }
     }
 }
