@@ -304,9 +304,16 @@ impl<'a> FindingSearch<'a> {
             } else {
                 ""
             };
-            let (fix, next_step) = match self.state.rotation_blocking_request(name) {
-                Some(id) => ("finish or abort the open rotation", format!("revolve rotation get {id}")),
-                None => ("rotate the credential to get a new one", format!("revolve rotate {name}")),
+            let blocking = self.state.rotation_blocking_request(name);
+            let (fix, next_step) = match (blocking, self.replacement_of_leaked_version(name)) {
+                (Some(_), Some(number)) => (
+                    "revoke this version to get a new one before the leaked login ends",
+                    format!("revolve revoke {name}@{number} --reason-code superseded"),
+                ),
+                (Some(id), None) => {
+                    ("finish or abort the open rotation", format!("revolve rotation get {id}"))
+                }
+                (None, _) => ("rotate the credential to get a new one", format!("revolve rotate {name}")),
             };
             let revival = if self.state.versions_of(name).any(Version::is_ended_and_erased) {
                 " If the target was restored, values that Revolve has ended may work again."
@@ -321,6 +328,15 @@ impl<'a> FindingSearch<'a> {
             let object = format!("credential/{name}");
             Some(Finding::new(Kind::LoginRefused, object, check.at, text, next_step).with_owners([owner]))
         })
+    }
+
+    /// The current version, if the open rotation has published it in place of a leaked one that still works.
+    fn replacement_of_leaked_version(self, name: &CredentialName) -> Option<u32> {
+        let rotation = self.state.open_rotation_of(name)?;
+        let current = self.state.credentials().get(name)?.current?;
+        let is_live_leak =
+            |number: &u32| self.state.is_live(name, *number) && hooks::is_leaked(self.state, name, *number);
+        (rotation.to == Some(current) && rotation.retiring.iter().any(is_live_leak)).then_some(current)
     }
 
     fn stores_outdated(self) -> impl Iterator<Item = Finding> + 'a {

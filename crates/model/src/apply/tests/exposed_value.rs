@@ -167,6 +167,17 @@ fn an_exposed_value_ends_before_the_deadline_once_the_new_login_works_again() {
 }
 
 #[test]
+fn the_finding_of_a_refused_replacement_advises_to_revoke_it_and_that_yields_another() {
+    let exposure = Exposure { is_leak: true, is_during_overlap: false };
+    let (mut machine, id, _) = with_refused_login(exposure, with_consumer(OverlapEndAction::Hold, false));
+    let text = findings(&machine, Kind::LoginRefused);
+    assert!(text.contains("revoke this version"), "{text}");
+    machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 2), ReasonCode::Superseded));
+    machine.run(id);
+    assert_eq!(machine.credential().current, Some(3));
+}
+
+#[test]
 fn a_refused_login_delays_neither_a_revocation_nor_its_own_replacement() {
     assert_yields(|exposure| with_refused_login(exposure, with_consumer(OverlapEndAction::Hold, false)));
 }
