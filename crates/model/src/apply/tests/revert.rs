@@ -356,6 +356,9 @@ fn consumers_are_served_a_version_that_works_while_a_publication_waits_for_a_sto
 fn an_abort_restores_the_old_password_after_a_publication_that_a_store_has_missed() {
     let (mut machine, id) = failing_publication(single(), Level::SIXTH, &[]);
     machine.ok(AbortRotation { id, reason: "errors".into() });
+    // The rollback first allows for a late write to the store, and consumers keep the working password meanwhile.
+    assert_eq!(machine.credential().current, Some(2));
+    machine.wait_for_retry(id);
     let failure = store_failure(FailureClass::Unreachable);
     machine.attempt(Job::Rotation(id), Step::Rollback, StepOutcome::Failed { failure, retry_after: Span(0) });
     assert_eq!((machine.credential().current, machine.version_state(1)), (Some(1), VersionState::Active));
