@@ -162,11 +162,14 @@ impl State {
             && !is_manual
     }
 
-    /// Whether this step would end an old login, while applications and stores cannot get the current one.
+    /// Whether this step would end an old login, while applications and stores cannot get the current one. So does a
+    /// publication that writes the current one to a store that has missed it, because the store may have a newer one.
     pub(crate) fn awaits_test_of_successor(&self, job: Job, step: Step) -> bool {
-        let (Job::Rotation(id), Step::Retire) = (job, step) else { return false };
+        let (Job::Rotation(id), Step::Retire | Step::Publish) = (job, step) else { return false };
         self.rotations().get(&id).is_some_and(|rotation| {
-            self.replacement_doubt(&rotation.credential).is_some() && self.can_postpone_retirement(rotation)
+            self.replacement_doubt(&rotation.credential).is_some()
+                && (step == Step::Retire || self.is_published_despite_stores(rotation))
+                && self.can_postpone_retirement(rotation)
         })
     }
 
@@ -175,10 +178,17 @@ impl State {
         let rotation = self.rotations().get(&self.credentials().get(name)?.rotation?)?;
         let next_stage = rotation.order.next_stage(rotation.completed_stages);
         let is_kept = self.replacement_doubt(name) == Some(ReplacementDoubt::Lost)
-            && matches!(next_stage, RotationStage::Drain | RotationStage::Retire)
+            && (matches!(next_stage, RotationStage::Drain | RotationStage::Retire)
+                || self.is_published_despite_stores(rotation))
             && !rotation.completed_stages.contains(RotationStage::Rollback)
             && self.can_postpone_retirement(rotation);
         is_kept.then_some(rotation)
+    }
+
+    /// Whether the candidate is current, although the rotation still has to write it to a store.
+    fn is_published_despite_stores(&self, rotation: &Rotation) -> bool {
+        let current = self.credentials().get(&rotation.credential).and_then(|it| it.current);
+        rotation.stage == RotationStage::Publish && current.is_some() && current == rotation.to
     }
 
     /// Whether the retirement can wait, because the old versions are neither revoked nor exposed.

@@ -3,6 +3,7 @@
 use super::{
     findings::finding_objects,
     machine::*,
+    revert::failing_publication,
     workers::{backup, restored},
 };
 use crate::{
@@ -147,8 +148,12 @@ fn restore_from_archive(machine: &mut Machine, is_rehearsal: bool) {
 }
 
 fn record_check(machine: &mut Machine, found: Liveness) {
+    record_check_of(machine, 1, found);
+}
+
+fn record_check_of(machine: &mut Machine, version: u32, found: Liveness) {
     let (credential, note, times) = (name("orders-db"), String::new(), Default::default());
-    let login_checks = vec![LoginCheckResult { credential, version: 1, found, note, times, rights: None }];
+    let login_checks = vec![LoginCheckResult { credential, version, found, note, times, rights: None }];
     machine.ok(RecordLoginChecks { login_checks, stores: Vec::new() });
 }
 
@@ -236,6 +241,28 @@ fn a_candidate_from_before_a_restore_is_published_only_after_a_test_and_never_in
                 machine.run(id);
                 assert_eq!(machine.credential().current, Some(if is_live { 2 } else { 103 }));
             }
+        }
+    }
+}
+
+#[test]
+fn a_value_that_only_a_store_still_lacked_is_written_after_a_restore_only_if_it_works() {
+    for found in [Liveness::Live, Liveness::Refused] {
+        let (mut machine, id) = failing_publication(single(), Level::SIXTH, &[]);
+        let may_publish =
+            |machine: &Machine| !machine.state.awaits_test_of_successor(Job::Rotation(id), Step::Publish);
+        assert!(may_publish(&machine));
+        restore_from_archive(&mut machine, false);
+        machine.ok(ConfirmRestore { reason: "checked".into() });
+        assert!(!may_publish(&machine));
+        record_check_of(&mut machine, 2, found);
+        assert_eq!(may_publish(&machine), found == Liveness::Live);
+        if found == Liveness::Refused {
+            let next = machine.trigger();
+            machine.run(next);
+            assert_eq!(machine.credential().current, Some(103));
+        } else {
+            machine.perform(id, &[Step::Publish]);
         }
     }
 }

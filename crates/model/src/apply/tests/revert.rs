@@ -304,7 +304,11 @@ fn a_rollback_that_is_given_up_after_consumers_have_switched_back_publishes_the_
 }
 
 /// A rotation whose publication has failed twice at a store. `params` are added to the target.
-fn failing_publication(strategy: Strategy, level: Level, params: &[(&str, &str)]) -> (Machine, RotationId) {
+pub(super) fn failing_publication(
+    strategy: Strategy,
+    level: Level,
+    params: &[(&str, &str)],
+) -> (Machine, RotationId) {
     let mut machine = Machine::with_credential(strategy.clone());
     machine.ok(RaiseLevel { to: level });
     if !params.is_empty() {
