@@ -377,12 +377,14 @@ note_codes! {
     ReplicasUnnamed "it is unknown whether all replicas of {consumers} have switched, because not all send an instance name: give each replica a name, and `revolve exec` the flag `--consumer`",
     AcknowledgedWithoutName "an acknowledgement without an instance name was taken for all replicas of {consumers}",
 
-    RefusedVersionRolledBack "The target refused the new version of `{name}` while applications could get only \
-        that version, so Revolve started a rollback. Once that is done, restart those that have read the refused version, \
-        and find out what changed it at the target.",
-    FailingVersionRolledBack "Consumer `{consumer}` kept failing with the new version of `{name}` while applications \
-        could get only that version, so Revolve started a rollback. Fix the cause, and rotate again. The \
-        consumer reported: {detail}",
+    RefusedVersionRolledBack "The target refused the new version of `{name}`, so Revolve started a rollback. Once that \
+        is done, restart the applications that have read the refused version, and find out what changed it at the \
+        target.",
+    FailingVersionRolledBack "Consumer `{consumer}` kept failing with the new version of `{name}`, so Revolve started a \
+        rollback. Fix the cause, and rotate again. The consumer reported: {detail}",
+    OtherRightsRolledBack "The new version of `{name}` no longer had the same rights as the old one, so Revolve started \
+        a rollback. `revolve rotation get {id}` names the difference. Find out what changed them at the target, and \
+        rotate again.",
     AbortedVersionLeftInStore "`{path}` in store `{store}` may hold a version of `{name}` that was aborted and will stop \
         working. Revolve has not written the old version back, because the credential no longer lists that secret. Correct \
         it yourself, or add it to the credential's `stores` again.",

@@ -195,7 +195,7 @@ impl Apply for RecordLoginChecks {
             }
             let row =
                 LoginCheck { credential, version, at: now, found, note, stores, is_awaited, is_repair_due };
-            let previous = state.login_checks().get(&key).map(|last| last.found);
+            let previous = state.login_checks().get(&key).map(|last| (last.found, last.at));
             state.restore.login_checks.put(key.clone(), row);
             state.follow_login_check(&key, previous);
             if let Some(row) = withheld.filter(|row| !is_awaited && state.is_current_refused(row)) {

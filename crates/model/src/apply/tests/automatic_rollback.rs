@@ -1,4 +1,4 @@
-//! A store or a direct read must not keep handing out a version that does not work while the previous one does.
+//! Revolve must not keep handing out a version that does not work while the previous one does.
 
 use super::{
     evidence::check_of_second_version,
@@ -10,15 +10,11 @@ use super::{
 };
 use crate::{
     command::{
-        AbortRotation, ConfirmConnections, ConnectInstance, PutCredential, PutStore, RaiseLevel,
-        RecordDeparture, RecordSecretRead, ReportDelivery, ReportInstance, WaiveReceipt,
+        AbortRotation, PutCredential, PutStore, RaiseLevel, RecordDeparture, RecordSecretRead,
+        ReportDelivery, WaiveReceipt,
     },
     features::leaks::fingerprint::LeakSubject,
-    feed::{
-        budget::InstanceConnection,
-        event::{ReasonCode, RevocationSubject},
-        unnamed_streams::{StatedUse, UnnamedReader},
-    },
+    feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
     level::Level,
     name::RotationId,
@@ -80,7 +76,7 @@ fn attempt_all(machine: &mut Machine, id: RotationId, step: Step, outcomes: &[&S
 }
 
 #[test]
-fn a_rotation_with_stores_rolls_back_after_two_refusals_in_a_row() {
+fn a_rotation_rolls_back_after_two_refusals_in_a_row() {
     let (refused, unconfirmed) = (kept(KeepReason::NewValueRefused), kept(KeepReason::Unconfirmed));
     let other_rights = kept(KeepReason::OtherRights);
     let histories: [(&[&StepOutcome], bool); 5] = [
@@ -96,7 +92,7 @@ fn a_rotation_with_stores_rolls_back_after_two_refusals_in_a_row() {
                 let (mut machine, id) = rotation_before(step, has_store);
                 attempt_all(&mut machine, id, step, outcomes);
                 let rolls_back = machine.stage(id) == RotationStage::Rollback;
-                assert_eq!(rolls_back, has_store && is_refused, "{step:?}, {has_store}, {outcomes:?}");
+                assert_eq!(rolls_back, is_refused, "{step:?}, {has_store}, {outcomes:?}");
                 if !rolls_back {
                     continue;
                 }
@@ -115,54 +111,59 @@ fn a_rotation_with_stores_rolls_back_after_two_refusals_in_a_row() {
 }
 
 #[test]
-fn the_new_version_of_a_store_or_a_binding_is_tested_during_the_overlap() {
-    for (has_store, has_binding) in [(false, false), (true, false), (false, true)] {
-        let (mut machine, id) = rotation_before(Step::Watch, has_store);
-        machine.ok(consumer("edge", true));
-        machine.ok(ReportDelivery { confirms_overlap: has_binding, ..binding_report(false) });
-        let due = [9, 10].map(|minutes| {
-            let at = machine.now.plus(Span::minutes(minutes));
-            machine.state.versions_due_for_login_check(None, at).any(|version| version.number == 2)
-        });
-        assert_eq!(due, [false, has_store || has_binding]);
-        let refused = kept(KeepReason::NewValueRefused);
-        attempt_all(&mut machine, id, Step::Watch, &[&refused, &refused]);
-        assert_eq!(machine.stage(id) == RotationStage::Rollback, has_store || has_binding);
+fn a_refusal_that_only_login_checks_see_rolls_back_once_it_has_lasted() {
+    use Liveness::{Absent, Live, Refused, Unknown};
+    let histories: [(&[Liveness], bool); 5] = [
+        (&[Refused], false),
+        (&[Refused, Refused], true),
+        (&[Live, Absent, Absent], true),
+        (&[Refused, Live, Refused], false),
+        (&[Unknown, Refused], false),
+    ];
+    for (tests, rolls_back) in histories {
+        let (machine, id) = rotation_before(Step::Watch, false);
+        assert_eq!(rolls_back_after(&mut Rollout { machine, id }, tests), rolls_back, "{tests:?}");
     }
+
+    let (mut machine, id) = rotation_before(Step::Watch, false);
+    for _ in 0..2 {
+        machine.wait(Span::minutes(1));
+        machine.ok_by("system", check_of_second_version(Refused));
+    }
+    assert_eq!(machine.stage(id), RotationStage::Drain, "a person has repeated the check");
 }
 
 #[test]
-fn a_consumer_that_reads_from_revolve_gets_a_rollback_unless_all_its_instances_can_fall_back() {
-    // The program of each instance, which is 0 for a client library, and whether all of them can fall back.
-    let fleets: [(&[u32], bool); 4] = [(&[], false), (&[0], false), (&[1, 0], false), (&[1, 2], true)];
-    for (programs, can_fall_back) in fleets {
-        for flags in 0..8 {
-            let [has_read, is_required, has_unnamed_reader] = [1, 2, 4].map(|bit| flags & bit != 0);
-            let (mut machine, id) = rotation_before(Step::Watch, false);
-            machine.ok(consumer("edge", is_required));
-            if has_read {
-                let (credential, reader) = (name("orders-db"), Some(name("edge")));
-                machine.ok(RecordSecretRead { credential, version: 2, reader, address: "10.0.0.1".into() });
-            }
-            for (index, &program) in programs.iter().enumerate() {
-                let instance = index.to_string();
-                let reader = ReportInstance { consumer: name("edge"), instance, credentials: Vec::new() };
-                let connection = InstanceConnection::Stream(1);
-                machine.ok(ConnectInstance { reader, connection, program, replays_feed: true });
-            }
-            if has_unnamed_reader {
-                let reader = UnnamedReader {
-                    consumer: name("edge"),
-                    address: "10.0.0.2".into(),
-                    has_concurrent_polls: false,
-                    stated_use: StatedUse::Unknown,
-                };
-                machine.ok(ConfirmConnections { unnamed_readers: vec![reader], ..Default::default() });
-            }
-            let refused = kept(KeepReason::NewValueRefused);
-            attempt_all(&mut machine, id, Step::Watch, &[&refused, &refused]);
-            let rolls_back = has_read && (!can_fall_back || has_unnamed_reader);
-            assert_eq!(machine.stage(id) == RotationStage::Rollback, rolls_back, "{programs:?} {flags}");
+fn other_rights_roll_back_once_they_have_lasted() {
+    let (mut machine, id) = rotation_before(Step::Retire, false);
+    for (minutes, stage) in
+        [(0, RotationStage::Retire), (9, RotationStage::Retire), (1, RotationStage::Rollback)]
+    {
+        machine.wait(Span::minutes(minutes));
+        attempt_all(&mut machine, id, Step::Retire, &[&kept(KeepReason::OtherRights)]);
+        assert_eq!(machine.stage(id), stage, "{minutes}");
+    }
+    let finding = machine.state.recorded_finding(Kind::RolloutHalted, "credential/orders-db/rollback");
+    assert!(finding.unwrap().text.describe().contains("no longer had the same rights"));
+    assert!(machine.state.must_match_new_version(&machine.rotation(id)));
+    machine.perform(id, &[Step::Rollback]);
+    assert_eq!(machine.credential().current, Some(1));
+}
+
+#[test]
+fn the_test_that_starts_a_rollback_is_due_as_soon_as_the_tolerated_time_is_over() {
+    for (ack_within, tolerated) in [(Span::seconds(5), 5), (Span::minutes(7), 7), (Span::hours(1), 10)] {
+        let (mut machine, mut nightly) = (Machine::alternating(), schedule("nightly", "orders-db"));
+        nightly.policy.ack_within = ack_within;
+        machine.ok(nightly);
+        let mut rollout = Rollout::start_with(machine, Level::NEWEST, 0, &[]);
+        rollout.fail("");
+        let Rollout { mut machine, id } = rollout;
+        for (minutes, is_due) in [(tolerated - 1, false), (1, true)] {
+            machine.wait(Span::minutes(minutes));
+            assert_eq!(machine.state.has_new_login_to_retest(machine.now), is_due, "{tolerated}");
+            machine.ok_by("system", check_of_second_version(Liveness::Live));
+            assert_eq!(machine.stage(id) == RotationStage::Rollback, is_due, "{tolerated}");
         }
     }
 }
@@ -210,7 +211,7 @@ enum Trouble {
 }
 
 #[test]
-fn a_failure_that_lasts_rolls_a_rotation_back_if_its_readers_have_no_fallback() {
+fn a_failure_that_lasts_rolls_a_rotation_back() {
     use Trouble::{
         BindingFails, BindingRecovers, BindingStalls, ConsumerIsWaived, InstanceFails, InstanceRecovers,
         ReplicaWorks,
@@ -243,7 +244,7 @@ fn a_failure_that_lasts_rolls_a_rotation_back_if_its_readers_have_no_fallback() 
             }
             watch_for(&mut rollout.machine, id, Span::minutes(9), &outcome);
             assert_eq!(rollout.machine.stage(id), RotationStage::Drain, "{case}");
-            let is_planned = (has_store || is_binding) && is_target_up && trouble != BindingStalls;
+            let is_planned = is_target_up && trouble != BindingStalls;
             assert_eq!(rollout.halted()[0].contains("rolls the rotation back"), is_planned, "{case}");
             match trouble {
                 InstanceRecovers => rollout.enforce(instance),
@@ -455,25 +456,26 @@ fn one_replica_that_fails_after_all_have_switched_does_not_roll_back() {
 
 #[test]
 fn a_crash_loop_does_not_let_the_overlap_end_between_two_crashes() {
-    for (has_store, uptime, stage) in [
-        (true, Span::minutes(1), RotationStage::Rollback),
-        (false, Span::minutes(1), RotationStage::Quarantined),
-        (true, Span::minutes(11), RotationStage::Drain),
+    for (has_old_leaked, uptime, stage) in [
+        (false, Span::minutes(1), RotationStage::Rollback),
+        (true, Span::minutes(1), RotationStage::Quarantined),
+        (false, Span::minutes(11), RotationStage::Drain),
     ] {
         let mut machine = with_store(Span::hours(3), OVERLAP, Level::NEWEST, OverlapEndAction::Retire);
-        if !has_store {
-            machine.ok(credential("orders-db", alternating()));
-        }
+        machine.ok(credential("orders-db", alternating()));
         let mut rollout = Rollout::start_with(machine, Level::NEWEST, 0, &[]);
+        if has_old_leaked {
+            rollout.machine.ok(report(LeakSubject::Version(name("orders-db"), 1), Some(LeakAction::Alert)));
+        }
         for _ in 0..3 {
             assert_eq!(rollout.machine.stage(rollout.id), RotationStage::Drain);
             rollout.enforce("");
             rollout.machine.wait(uptime);
             rollout.fail("");
         }
-        assert_eq!(rollout.machine.stage(rollout.id), stage, "{has_store}, {uptime}");
+        assert_eq!(rollout.machine.stage(rollout.id), stage, "{has_old_leaked}, {uptime}");
         let stopped = findings_of(&rollout.machine, Kind::RotationQuarantined);
-        assert_eq!(stopped.iter().any(|it| it.text.contains("keeps failing")), !has_store);
+        assert_eq!(stopped.iter().any(|it| it.text.contains("keeps failing")), has_old_leaked);
     }
 }
 

@@ -255,13 +255,13 @@ fn due_checks(machine: &Machine, after: Span) -> usize {
 }
 
 #[test]
-fn a_refused_login_is_tested_again_during_the_overlap() {
+fn a_new_login_is_tested_again_during_the_overlap() {
     let mut machine = at_newest_level(Machine::alternating());
     let id = machine.trigger();
     machine.run(id);
-    for (found, due) in [(Liveness::Refused, 1), (Liveness::Live, 0)] {
+    for found in [Liveness::Refused, Liveness::Live] {
         machine.ok_by("system", check_of_second_version(found));
-        assert_eq!((due_checks(&machine, Span(0)), due_checks(&machine, Span::days(1))), (0, due));
+        assert_eq!((due_checks(&machine, Span(0)), due_checks(&machine, Span::minutes(10))), (0, 1));
     }
 }
 

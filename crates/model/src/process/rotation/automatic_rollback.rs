@@ -1,16 +1,15 @@
-//! A store, the Secret of a Kubernetes binding and a direct read of the API hand out only one version, and their readers
-//! cannot fall back to another. So if the new version does not work while the old one still does, such a rotation rolls
-//! back, which publishes the old version again. This applies from feature level 6 on.
+//! A store, the Secret of a Kubernetes binding and a direct read of the API hand out only one version, and Revolve cannot know
+//! who is going to read it. So if the new version does not work while the old one still does, a routine rotation rolls back,
+//! which publishes the old version again. This applies from feature level 6 on.
 //!
-//! - Only gates, agents and `revolve exec` are known to fall back. Any other consumer that has read the credential counts
-//!   as one that cannot.
 //! - The new version is tested regularly during the overlap, because nobody else would report its refusal.
 //! - It takes two refusals in a row, because a server can refuse a valid login for a moment.
-//! - A version that the target accepts counts as faulty once a required consumer has failed with it for ten minutes, unless
-//!   a replica of the failed instance works with it. A binding that has merely stalled, for example on a paused workload,
-//!   has not failed with it.
-//! - Applications fail with either version while the target is down. So an outage starts those minutes again, and the
-//!   target has to respond after them.
+//! - A version that the target accepts counts as faulty once a required consumer has failed with it for the tolerated time,
+//!   unless a replica of the failed instance works with it. A binding that has merely stalled, for example on a paused
+//!   workload, has not failed with it.
+//! - Applications fail with either version while the target is down. So an outage starts that time again, and the target has
+//!   to pass a test at its end.
+//! - Other rights are tolerated for as long, because a person may be editing both logins in turn.
 //! - Readers are never moved back to a version that has leaked.
 //! - Where an abort is not possible, or has failed before, the rotation only keeps the old version.
 //! - It does the same if a refusal may mean that a restore of the target has brought a revoked password of the new
@@ -24,13 +23,13 @@ use crate::{
     hooks,
     name::{CredentialName, RotationId},
     note::{Note, NoteCode, note},
-    process::attempt::{KeepReason, Liveness, StepFailure, StepOutcome},
-    resource::{consumer::Consumer, credential::Credential},
+    process::attempt::{KeepReason, Liveness, StepOutcome},
+    resource::consumer::Consumer,
     time::{Span, Time},
 };
 
-/// How long an application may fail with the new version. A slow start or a replaced host takes less.
-pub(super) const TOLERATED_FAILURE: Span = Span::minutes(10);
+/// A slow start or a replaced host takes less, and a long `ackWithin` is meant for consumers that are slow, not failing.
+const MAX_TOLERATED_FAILURE: Span = Span::minutes(10);
 const FINDING_TOPIC: &str = "rollback";
 
 /// A consumer whose application fails with a rotation's new version.
@@ -51,24 +50,34 @@ impl FailingConsumer<'_> {
     }
 }
 
+impl Rotation {
+    /// How long the new version may fail. An instance always gets the time that it has for a restart.
+    fn tolerated_failure(&self) -> Span {
+        self.policy.ack_within.clamp(caps::TURN_TIMEOUT, MAX_TOLERATED_FAILURE)
+    }
+}
+
 impl State {
     /// Starts the rollback if `outcome` calls for one, and returns whether it did.
-    pub(super) fn roll_back_if_refused(&mut self, rotation: &Rotation, outcome: &StepOutcome) -> bool {
+    pub(super) fn roll_back_if_faulty(&mut self, rotation: &Rotation, outcome: &StepOutcome) -> bool {
         let Some(credential) = self.credentials().get(&rotation.credential) else { return false };
-        if !is_refused_again(rotation, outcome)
-            || self.revoked_password_before(credential).is_some()
-            || !self.can_return_to_old_version(rotation)
-        {
-            return false;
-        }
-        // The rollback makes another version current, so no later login check would report this refusal.
-        if !self.is_current_refused(credential) {
-            self.report_unwatched_values(&rotation.credential);
-        }
+        let has_lasted = rotation.stage_entered_at().plus(rotation.tolerated_failure()) <= self.now();
+        let note = match repeated_keep_reason(rotation, outcome) {
+            Some(KeepReason::NewValueRefused) if self.can_leave_refused_version(rotation) => {
+                // The rollback makes another version current, so no later login check would report this refusal.
+                if !self.is_current_refused(credential) {
+                    self.report_unwatched_values(&rotation.credential);
+                }
+                note!(RefusedVersionRolledBack, rotation.credential)
+            }
+            Some(KeepReason::OtherRights) if has_lasted && self.can_return_to_old_version(rotation) => {
+                note!(OtherRightsRolledBack, rotation.credential, rotation.id)
+            }
+            Some(_) | None => return false,
+        };
         let mut rotation = rotation.clone();
         (rotation.progress.attempt, rotation.progress.retry) = (None, rotation.progress.retry.reset());
         self.add_history_entry(&mut rotation, outcome.note());
-        let note = note!(RefusedVersionRolledBack, rotation.credential);
         self.start_rollback(rotation, note)
     }
 
@@ -84,6 +93,13 @@ impl State {
         self.roll_back_overlap(rotation.clone(), note)
     }
 
+    /// Whether a consumer has failed for too long, and the rollback waits only for a test that shows the target to be up.
+    pub(super) fn is_rollback_test_due(&self, rotation: &Rotation, now: Time) -> bool {
+        let tested_at = self.last_test_of(rotation).map(|(_, at)| at);
+        self.failing_consumer(rotation)
+            .is_some_and(|it| it.tolerated_until <= now && tested_at < Some(it.tolerated_until))
+    }
+
     /// Interrupts an overlap for the reason in `note`. Returns whether the rollback has started.
     pub(super) fn roll_back_overlap(&mut self, mut rotation: Rotation, note: Note) -> bool {
         let (object, before) = (format!("rotation/{}", rotation.id), self.content_digest());
@@ -94,18 +110,30 @@ impl State {
         has_started
     }
 
-    /// Must be called after a test login with `version` was recorded. `previous` is the result of the test before it.
-    pub(crate) fn follow_login_check(&mut self, version: &(CredentialName, u32), previous: Option<Liveness>) {
+    /// Must be called after a test login with `version` was recorded. `previous` is the result and time of the test before it.
+    pub(crate) fn follow_login_check(
+        &mut self,
+        version: &(CredentialName, u32),
+        previous: Option<(Liveness, Time)>,
+    ) {
         let is_affected = |it: &&Rotation| {
-            it.stage == RotationStage::Drain
-                && it.to == Some(version.1)
-                && self.has_readers_without_fallback(it)
+            it.stage == RotationStage::Drain && it.to == Some(version.1) && self.can_watch(it)
         };
         let Some(old) = self.open_rotation_of(&version.0).filter(is_affected) else { return };
         let (mut rotation, id, now) = (old.clone(), old.id, self.now());
+        let was_refused_long_ago = previous.is_some_and(|(found, at)| {
+            matches!(found, Liveness::Refused | Liveness::Absent) && at.plus(old.tolerated_failure()) <= now
+        });
         match self.last_test_of(old).map(|(found, _)| found) {
-            Some(Liveness::Live) if previous.is_some_and(|it| it != Liveness::Live) => {
+            Some(Liveness::Live) if previous.is_some_and(|(found, _)| found != Liveness::Live) => {
                 rotation.watch.resumed_at = Some(now);
+            }
+            // The overlap's own checks test the new version only at a target that lists its sessions.
+            Some(Liveness::Refused | Liveness::Absent)
+                if was_refused_long_ago && self.can_leave_refused_version(old) =>
+            {
+                self.roll_back_overlap(rotation, note!(RefusedVersionRolledBack, version.0));
+                return;
             }
             // The overlap's next check confirms the refusal, and would otherwise wait for the consumers.
             Some(Liveness::Refused | Liveness::Absent) if rotation.progress.retry.count == 0 => {
@@ -124,7 +152,11 @@ impl State {
         let is_automatic = rotation.history.iter().any(|entry| {
             matches!(
                 entry.note.code(),
-                Some(NoteCode::RefusedVersionRolledBack | NoteCode::FailingVersionRolledBack)
+                Some(
+                    NoteCode::RefusedVersionRolledBack
+                        | NoteCode::FailingVersionRolledBack
+                        | NoteCode::OtherRightsRolledBack
+                )
             )
         });
         if is_automatic {
@@ -136,7 +168,7 @@ impl State {
     /// How long a present failure has to last in all to roll the rotation back. `None` if it is not going to.
     pub(crate) fn failure_limit_of(&self, rotation: &Rotation) -> Option<Span> {
         let until = self.failing_consumer(rotation)?.tolerated_until;
-        rotation.drain_until.is_none_or(|end| until <= end).then_some(TOLERATED_FAILURE)
+        rotation.drain_until.is_none_or(|end| until <= end).then_some(rotation.tolerated_failure())
     }
 
     /// The consumer whose failure rolls the rotation back first, unless it recovers.
@@ -155,7 +187,11 @@ impl State {
         consumers.into_iter().flatten().filter_map(move |consumer| {
             let (since, detail) = self.failure_with_new_version(rotation, consumer)?;
             let since = since.max(rotation.watch.resumed_at.unwrap_or_default());
-            Some(FailingConsumer { consumer, detail, tolerated_until: since.plus(TOLERATED_FAILURE) })
+            Some(FailingConsumer {
+                consumer,
+                detail,
+                tolerated_until: since.plus(rotation.tolerated_failure()),
+            })
         })
     }
 
@@ -208,9 +244,7 @@ impl State {
 
     /// Whether the new version is to be tested at intervals. A search for its first use could mistake that test for one.
     pub(crate) fn must_retest_during_overlap(&self, rotation: &Rotation) -> bool {
-        self.has_readers_without_fallback(rotation)
-            && !self.has_running_search(rotation)
-            && !self.awaits_first_use(rotation)
+        self.can_watch(rotation) && !self.has_running_search(rotation) && !self.awaits_first_use(rotation)
     }
 
     /// Whether another instance of the same program as `failed` serves with the rotation's new version.
@@ -245,34 +279,17 @@ impl State {
         true
     }
 
-    fn has_readers_without_fallback(&self, rotation: &Rotation) -> bool {
-        let Some(credential) = self.credentials().get(&rotation.credential) else { return false };
-        let is_binding =
-            |it: &Consumer| it.binding_report(&credential.name).is_some() && it.may_read(credential);
-        self.can_watch(rotation)
-            && (!credential.stores.is_empty()
-                || self.has_direct_reader(credential)
-                || self.consumers().values().any(is_binding))
-    }
-
-    /// Whether a consumer that has read the credential may get its current version even during a halt.
-    fn has_direct_reader(&self, credential: &Credential) -> bool {
-        let Some(readers) = self.readers().get(&credential.name) else { return false };
-        let readers = readers.consumers.keys().filter_map(|name| self.consumers().get(name));
-        readers.filter(|it| it.may_read(credential) && !it.settings.gate).any(|consumer| {
-            let mut instances =
-                self.instances_of(&consumer.name).filter(|(_, row)| row.follows(&credential.name)).peekable();
-            instances.peek().is_none()
-                || instances.any(|(_, row)| row.status.program == 0)
-                || consumer.unnamed_streams.has_reader(self.now())
-        })
+    fn can_leave_refused_version(&self, rotation: &Rotation) -> bool {
+        let credential = self.credentials().get(&rotation.credential);
+        credential.is_some_and(|it| self.revoked_password_before(it).is_none())
+            && self.can_return_to_old_version(rotation)
     }
 
     pub(super) fn can_return_to_old_version(&self, rotation: &Rotation) -> bool {
         let credential = self.credentials().get(&rotation.credential);
         credential.is_some_and(|it| self.reason_to_withhold(it).is_none())
             && rotation.order == RotationOrder::OverlapFirst
-            && self.has_readers_without_fallback(rotation)
+            && self.can_watch(rotation)
             && self.must_match_old_version(rotation)
             && (rotation.stage == RotationStage::Drain || self.has_kept_old_version(rotation))
             && self
@@ -283,8 +300,9 @@ impl State {
     }
 }
 
-fn is_refused_again(rotation: &Rotation, outcome: &StepOutcome) -> bool {
-    let is_refusal = |failure: &StepFailure| failure.kept == Some(KeepReason::NewValueRefused);
-    matches!(outcome, StepOutcome::Failed { failure, .. } if is_refusal(failure))
-        && rotation.progress.retry.last_failure.as_ref().is_some_and(is_refusal)
+/// Why `outcome` keeps the old version, if the attempt before it has kept it for the same reason.
+fn repeated_keep_reason(rotation: &Rotation, outcome: &StepOutcome) -> Option<KeepReason> {
+    let StepOutcome::Failed { failure, .. } = outcome else { return None };
+    let previous = rotation.progress.retry.last_failure.as_ref()?.kept?;
+    (failure.kept == Some(previous)).then_some(previous)
 }

@@ -93,9 +93,13 @@ impl State {
         rotations.any(|rotation| self.new_login_to_retest(&rotation.credential, now).is_some())
     }
 
-    /// The number of the new version, if an instance waits because its test has failed, and the pause is over.
+    /// The number of the new version, if an instance waits because its test has failed, and the pause is over, or if a
+    /// rollback waits for its test.
     pub(crate) fn new_login_to_retest(&self, credential: &CredentialName, now: Time) -> Option<u32> {
-        let (_, new) = self.new_login_of(credential)?;
+        let (rotation, new) = self.new_login_of(credential)?;
+        if self.is_rollback_test_due(rotation, now) {
+            return Some(new.number);
+        }
         let (found, at, _) = self.failed_test_of(new)?;
         let pause = if found == Liveness::Unknown {
             at.since(new.verified.unwrap_or(new.created)).clamp(MIN_PAUSE, MAX_PAUSE_WHILE_UNKNOWN)

@@ -6,10 +6,17 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{RotationEvent, automatic_rollback::TOLERATED_FAILURE};
-use crate::{State, name::RotationId, note::note, time::Time};
+use super::RotationEvent;
+use crate::{
+    State,
+    name::RotationId,
+    note::note,
+    time::{Span, Time},
+};
 
 const MAX_FAILURES: u32 = 3;
+/// Failures that are further apart start the count again.
+const MAX_PAUSE: Span = Span::minutes(10);
 
 /// The failures of consumers that had acknowledged the new version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,7 +57,7 @@ impl State {
             self.write_rotation(rotation);
             return false;
         };
-        let count = if now.since(old.last) <= TOLERATED_FAILURE { old.count + 1 } else { 1 };
+        let count = if now.since(old.last) <= MAX_PAUSE { old.count + 1 } else { 1 };
         rotation.watch.repeated_failures = RepeatedFailures { count, last: now, is_open: true };
         if count < MAX_FAILURES {
             rotation.progress.retry.not_before = rotation.progress.retry.not_before.min(now);

@@ -253,6 +253,10 @@ fn the_old_version_stays_available_until_its_retirement_may_have_had_an_effect()
     ];
     for (first, second) in (0..5).flat_map(|first| (0..5).map(move |second| (first, second))) {
         let mut rollout = Rollout::retiring(&[&outcomes[first], &outcomes[second]]);
+        if (first, second) == (0, 0) {
+            assert_eq!(rollout.machine.stage(rollout.id), RotationStage::Rollback, "after two refusals");
+            continue;
+        }
         let (is_intact, was_faulty) = (first < 3 && second < 3, first < 2 || second < 2);
         let expected = if is_intact && was_faulty { 1 } else { 2 };
         assert_eq!(rollout.start_version("c", WEB), expected, "{first} {second}");
@@ -289,13 +293,13 @@ fn a_kept_version_is_not_restored_during_an_attempt_or_once_it_is_revoked() {
 #[test]
 fn no_instance_starts_with_a_kept_version_while_an_attempt_may_end_it() {
     let must_wait = |it: &Rollout| it.machine.state.must_delay_start(&it.machine.credential());
-    let refused = kept(KeepReason::NewValueRefused);
-    for (outcome, version) in [(refused.clone(), 1), (StepOutcome::Done { note: String::new() }, 2)] {
+    let faulty = kept(KeepReason::OtherRights);
+    for (outcome, version) in [(faulty.clone(), 1), (StepOutcome::Done { note: String::new() }, 2)] {
         let mut rollout = Rollout::retiring(&[]);
         let job = Job::Rotation(rollout.id);
         let fence = rollout.machine.begin(job, Step::Retire);
         assert!(!must_wait(&rollout), "the new version has not failed");
-        rollout.machine.finish(job, fence, refused.clone());
+        rollout.machine.finish(job, fence, faulty.clone());
         assert!(!must_wait(&rollout));
         rollout.machine.wait_for_retry(rollout.id);
         let fence = rollout.machine.begin(job, Step::Retire);
