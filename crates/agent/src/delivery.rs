@@ -9,7 +9,8 @@ use revolve_client::{
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::{
-    AgentError, Connector, config::AgentConfig, follow::sanitize_detail, pending::backoff, secret_file,
+    AgentError, Connector, config::AgentConfig, follow::sanitize_detail, linked_copy::describe_linked_copy,
+    pending::backoff, secret_file, state::read_state,
 };
 
 /// The pause after a stream that the cluster has ended at once, because it needs no reports.
@@ -59,7 +60,9 @@ pub(crate) async fn report_trial_writes(config: &AgentConfig, connector: &impl C
         let state_file = config.state_dir.join("trial");
         let mut paths = files.map(|file| &file.path).chain([&state_file]);
         let error = paths.find_map(|path| secret_file::check_writable(path).err());
-        let problem = error.map(|error| sanitize_detail(&error.to_string())).unwrap_or_default();
+        let problem =
+            error.map(|error| error.to_string()).or_else(|| describe_current_copy(config, &credential));
+        let problem = problem.map(|problem| sanitize_detail(&problem)).unwrap_or_default();
         let report = ReportDeliveryRequest {
             instance: config.instance.clone(),
             credential,
@@ -69,4 +72,10 @@ pub(crate) async fn report_trial_writes(config: &AgentConfig, connector: &impl C
         client.report_delivery(report).await.map(drop)
     };
     follow_delivery_checks(|| connector.connect(), request, report).await
+}
+
+/// Describes a file behind a replaced link that holds the installed version, and would not get the next one.
+fn describe_current_copy(config: &AgentConfig, credential: &str) -> Option<String> {
+    let saved = read_state(&config.state_dir).ok()?.credentials.remove(credential)?;
+    describe_linked_copy(&saved.linked_copies, |version| saved.version == Some(version))
 }

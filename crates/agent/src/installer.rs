@@ -8,28 +8,19 @@ use std::{
 
 use secrecy::{ExposeSecret as _, SecretString};
 
-use super::config::CredentialConfig;
-use super::config::DEFAULT_GRACE;
-use super::config::NotifyMethod;
-use super::config::OutputFile;
-use super::config::UnitAction;
-use super::notify::notify_application;
-use super::render::FileFormat;
-use super::render::RenderError;
-use super::render::render_if_available;
-use super::state::AgentState;
-use super::state::CredentialState;
-use super::state::FileFingerprint;
-use super::state::InstallStep;
-use super::state::StateDir;
-use super::value::CredentialValue;
-use super::value_sink::InstalledValue;
-use super::value_sink::ValueSink;
-use crate::hook;
-use crate::hook::hook_env;
-use crate::secret_file;
-use crate::value_sink::AckBasis;
-use crate::{AgentError, clock, error::SinkError};
+use crate::{
+    AgentError, clock,
+    config::{CredentialConfig, DEFAULT_GRACE, NotifyMethod, OutputFile, UnitAction},
+    error::SinkError,
+    hook::{self, hook_env},
+    linked_copy::{LinkedCopy, find_linked_copies},
+    notify::notify_application,
+    render::{FileFormat, RenderError, render_if_available},
+    secret_file,
+    state::{AgentState, CredentialState, FileFingerprint, InstallStep, StateDir},
+    value::CredentialValue,
+    value_sink::{AckBasis, InstalledValue, ValueSink},
+};
 
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often to save the last heartbeat when nothing else has changed.
@@ -174,6 +165,7 @@ impl FileInstaller {
                     (state.step, state.since_ms) = (InstallStep::Notify, clock::now_ms());
                 }
                 state.files = fingerprints;
+                state.linked_copies = find_linked_copies(&saved, &credential.files, value);
             })?;
             for (file, text) in files() {
                 let path = file.path.display();
@@ -287,6 +279,7 @@ impl FileInstaller {
                 *saved = CredentialState {
                     since_ms: clock::now_ms(),
                     step: InstallStep::Notify,
+                    linked_copies: std::mem::take(&mut saved.linked_copies),
                     ..CredentialState::default()
                 };
             })?;
@@ -411,6 +404,10 @@ impl ValueSink for FileInstaller {
 
     fn written_files(&self, credential: &str) -> BTreeMap<PathBuf, FileFingerprint> {
         self.state.credentials.get(credential).map(|saved| saved.files.clone()).unwrap_or_default()
+    }
+
+    fn linked_copies(&self, credential: &str) -> Option<&BTreeMap<String, LinkedCopy>> {
+        self.state.credentials.get(credential).map(|saved| &saved.linked_copies)
     }
 
     fn ack_basis(&self, credential: &str) -> AckBasis {

@@ -22,6 +22,7 @@ mod instance;
 pub mod job;
 pub mod lease;
 pub mod limits;
+mod linked_copy;
 mod mapping;
 mod notify;
 mod pending;

@@ -164,6 +164,13 @@ impl PendingWork {
         self.live_versions.as_ref().is_none_or(|live| live.iter().any(|version| Some(*version) != installed))
     }
 
+    /// Whether `version` may work.
+    pub fn may_be_live(&self, version: u32) -> bool {
+        self.live_versions
+            .as_ref()
+            .is_none_or(|live| live.contains(&version) || live.contains(&UNKNOWN_VERSION))
+    }
+
     /// Whether the application has started with a replaced version, so that it says nothing about the current one.
     pub fn has_started_behind(&self) -> bool {
         self.start_version.is_some_and(|version| Some(version) < self.current)

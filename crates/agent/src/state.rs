@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use super::config::OutputFile;
+use crate::linked_copy::LinkedCopy;
 use crate::secret_file;
 use crate::secret_file::FileAccess;
 use crate::secret_file::SecretFileError;
@@ -63,6 +64,9 @@ pub struct CredentialState {
     /// When the value was last changed or withdrawn.
     pub since_ms: u64,
     pub files: BTreeMap<PathBuf, FileFingerprint>,
+    /// The values that were behind the symbolic links which `files` have replaced, by their paths.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub linked_copies: BTreeMap<String, LinkedCopy>,
     /// Whether the application had no usable value before this one, so that it may not be running yet.
     pub is_first: bool,
     pub step: InstallStep,
@@ -118,6 +122,10 @@ impl FileFingerprint {
         fs::read_to_string(&file.path).is_ok_and(|text| has_same_fingerprint(&text))
     }
 
+    pub(crate) fn matches_text(&self, text: &str) -> bool {
+        sha256_hex(text.as_bytes()) == self.text
+    }
+
     /// Whether the file at `path` has these contents.
     pub fn matches_contents(&self, path: &Path) -> bool {
         fs::read(path).is_ok_and(|bytes| sha256_hex(&bytes) == self.text)
@@ -137,7 +145,7 @@ impl FileFingerprint {
     }
 }
 
-fn sha256_hex(bytes: &[u8]) -> String {
+pub(crate) fn sha256_hex(bytes: &[u8]) -> String {
     hex::encode(Sha256::digest(bytes))
 }
 

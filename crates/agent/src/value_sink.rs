@@ -4,7 +4,8 @@
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use crate::{
-    AgentError, error::SinkError, hook::CheckCommand, state::FileFingerprint, value::CredentialValue,
+    AgentError, error::SinkError, hook::CheckCommand, linked_copy::LinkedCopy, state::FileFingerprint,
+    value::CredentialValue,
 };
 
 pub trait ValueSink {
@@ -56,6 +57,11 @@ pub trait ValueSink {
     /// The files that hold the installed version, if another tool may manage them too.
     fn written_files(&self, _credential: &str) -> BTreeMap<PathBuf, FileFingerprint> {
         BTreeMap::new()
+    }
+
+    /// The values that were behind the symbolic links which those files have replaced.
+    fn linked_copies(&self, _credential: &str) -> Option<&BTreeMap<String, LinkedCopy>> {
+        None
     }
 
     /// Inspects the application's sockets. If it should listen and never has, restarts its grace period.

@@ -27,6 +27,7 @@ use crate::{
     AgentError,
     decision::ValueProgress,
     hook::{CheckCommand, HookError},
+    linked_copy::describe_linked_copy,
     pending::{PendingWork, to_ranges},
     state::FileFingerprint,
     value_sink::AckBasis,
@@ -111,6 +112,12 @@ impl<H: ValueSink> FeedFollower<H> {
         was_installed: bool,
     ) -> InstallOutcome {
         let announcement = self.announcements.get(name).filter(|it| it.acknowledged_at.is_none());
+        if announcement.is_some()
+            && let Some(problem) = self.describe_outdated_copy(name, pending)
+        {
+            pending.fails_confirmation = true;
+            return InstallOutcome::Failed(problem);
+        }
         let check = announcement.and_then(|it| self.overlap_check(name, pending, it.version)?.command);
         // An agent that starts with its host may run before its application does, so one failure proves nothing.
         let must_settle =
@@ -126,6 +133,13 @@ impl<H: ValueSink> FeedFollower<H> {
                 InstallOutcome::Failed(format!("the application no longer passes its check: {error}"))
             }
         }
+    }
+
+    /// Describes a file behind a replaced link that holds a version which an acknowledgement could end.
+    fn describe_outdated_copy(&self, name: &str, pending: &PendingWork) -> Option<String> {
+        let installed = self.sink.installed(name)?.version;
+        let could_end = |version: u32| version != installed && pending.may_be_live(version);
+        describe_linked_copy(self.sink.linked_copies(name)?, could_end)
     }
 
     /// Records that the announced version of a credential was acknowledged.

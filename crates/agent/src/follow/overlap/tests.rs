@@ -1,4 +1,4 @@
-use std::{fs, num::NonZeroU32, path::Path};
+use std::{fs, num::NonZeroU32, os::unix::fs::symlink, path::Path};
 
 use super::*;
 use crate::{
@@ -106,5 +106,61 @@ async fn an_overwritten_key_ring_fails_the_check_in_each_phase() {
         assert_eq!(run().await, Ok(()));
         fs::write(dir.path().join("db.env"), "ORDERS_DB_KEY=key-0\n").unwrap();
         assert_eq!(run().await.is_ok(), expected.is_empty());
+    }
+}
+
+/// Installs version 3, and returns what keeps it from being acknowledged while the `live` versions work.
+async fn rotation_problem(follower: &mut FeedFollower<FileInstaller>, live: &[u32]) -> Option<String> {
+    follower.sink.install(&version(3, "next-password")).await.unwrap();
+    follower.announcements.insert(CREDENTIAL.into(), VersionAnnouncement::new(3, (2, 2)));
+    let mut pending =
+        PendingWork { live_versions: Some(live.iter().copied().collect()), ..PendingWork::new() };
+    let outcome = follower.confirm_in_use(CREDENTIAL, &mut pending, true).await;
+    if let InstallOutcome::Failed(problem) = outcome { Some(problem) } else { None }
+}
+
+#[tokio::test]
+async fn a_live_value_behind_a_replaced_link_keeps_its_successor_from_being_acknowledged() {
+    let dir = tempfile::tempdir().unwrap();
+    let (link, real) = (dir.path().join("db.env"), dir.path().join("real.env"));
+    fs::write(&real, "PASSWORD=new-password\n").unwrap();
+    symlink(&real, &link).unwrap();
+    let mut follower = after_restart(dir.path(), Vec::new()).await;
+    let first = follower.confirm_in_use(CREDENTIAL, &mut PendingWork::new(), true).await;
+    assert!(matches!(first, InstallOutcome::InUse) && !link.is_symlink());
+
+    let edited = "DEBUG=1\nPASSWORD=new-password\n";
+    fs::write(&real, edited).unwrap();
+    for _ in 0..2 {
+        let problem = rotation_problem(&mut follower, &[2, 3]).await.unwrap();
+        assert!(problem.contains("may read version 2 from") && problem.contains("real.env"), "{problem}");
+    }
+    assert!(fs::read_to_string(&link).unwrap().contains("next-password"));
+    assert_eq!(fs::read_to_string(&real).unwrap(), edited);
+    assert_eq!(rotation_problem(&mut follower, &[3]).await, None, "version 2 has ended");
+    fs::write(&real, "DEBUG=1\n").unwrap();
+    assert_eq!(rotation_problem(&mut follower, &[2, 3]).await, None);
+}
+
+#[tokio::test]
+async fn a_written_file_that_was_moved_behind_a_link_is_noticed() {
+    let dir = tempfile::tempdir().unwrap();
+    let (link, real) = (dir.path().join("db.env"), dir.path().join("real.env"));
+    let mut follower = after_restart(dir.path(), Vec::new()).await;
+    fs::rename(&link, &real).unwrap();
+    symlink(&real, &link).unwrap();
+    assert!(rotation_problem(&mut follower, &[2, 3]).await.unwrap().contains("real.env"));
+}
+
+#[tokio::test]
+async fn a_placeholder_link_is_replaced_and_delays_nothing() {
+    for destination in ["example.env", "missing", "/dev/null"] {
+        let dir = tempfile::tempdir().unwrap();
+        let link = dir.path().join("db.env");
+        fs::write(dir.path().join("example.env"), "PASSWORD=change-me\n").unwrap();
+        symlink(destination, &link).unwrap();
+        let mut follower = after_restart(dir.path(), Vec::new()).await;
+        assert!(!link.is_symlink(), "{destination}");
+        assert_eq!(rotation_problem(&mut follower, &[2, 3]).await, None, "{destination}");
     }
 }
