@@ -84,8 +84,9 @@ pub async fn a_missing_probe_and_the_keys_of_a_deleted_secret_are_named(world: &
 pub async fn pods_are_evicted_if_an_owner_undoes_the_restart(world: &World) {
     let app = world.app("owned", 2).await;
     app.create_secret(&json!({}));
-    let owned =
-        json!({ "metadata": { "ownerReferences": owned_by("Grafana", "main") }, "spec": { "replicas": 2 } });
+    // Without `minReadySeconds` or a probe, one pod would be evicted before the first restart.
+    let spec = json!({ "replicas": 2, "minReadySeconds": 1 });
+    let owned = json!({ "metadata": { "ownerReferences": owned_by("Grafana", "main") }, "spec": spec });
     app.deploy("grafana", &owned).await;
     app.add_replica("grafana", 2).await;
     app.bind(&json!({}));

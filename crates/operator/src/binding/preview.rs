@@ -120,7 +120,8 @@ fn preview_workloads(
             Some(_) if summary.is_some() => WorkloadAction::Restart,
             Some(_) => WorkloadAction::Wait,
         };
-        let is_rolled = plan.workloads_to_roll.iter().any(|workload| workload.id == *id);
+        let mut restarted = plan.workloads_to_roll.iter().chain(&plan.workloads_awaiting_canary);
+        let is_rolled = restarted.any(|workload| workload.id == *id);
         WorkloadPreview {
             name: id.to_string(),
             keys: Vec::from_iter(keys),

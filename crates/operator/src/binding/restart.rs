@@ -80,11 +80,7 @@ impl Restarter<'_> {
             });
         }
         for pod in &plan.pods_to_evict {
-            tracing::info!(
-                namespace,
-                pod = pod.name,
-                "evicting a pod, because its workload does not keep a restart"
-            );
+            tracing::info!(namespace, pod = pod.name, "evicting a pod that has the previous value");
             let params = EvictParams { delete_options: Some(same_pod(pod)), ..EvictParams::default() };
             outcome = outcome.and(match pods.evict(&pod.name, &params).await {
                 Err(kube::Error::Api(status)) if status.code == TOO_MANY_REQUESTS => Ok(()),

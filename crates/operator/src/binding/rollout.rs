@@ -1,5 +1,6 @@
 //! Decides how far a rollout has come and what it needs next. It has no I/O, and takes the time as an argument.
 
+mod canary;
 mod failures;
 mod health;
 
@@ -55,6 +56,8 @@ pub enum RolloutState {
 pub struct RolloutPlan<'a> {
     pub state: RolloutState,
     pub workloads_to_roll: Vec<&'a WorkloadSummary>,
+    /// These are rolled once one pod has worked with the new value.
+    pub workloads_awaiting_canary: Vec<&'a WorkloadSummary>,
     pub pods_to_delete: Vec<&'a PodSummary>,
     pub pods_to_evict: Vec<&'a PodSummary>,
 }
@@ -89,6 +92,9 @@ impl SecretRollout {
                     if locked_out.is_empty() {
                         plan.pods_to_evict.extend(self.pod_to_evict(&workload, summary));
                     }
+                } else if !self.is_rolled(summary) && self.awaits_canary(&workload, summary) {
+                    plan.workloads_awaiting_canary.push(summary);
+                    plan.pods_to_evict.extend(self.pod_for_canary(&workload, summary));
                 } else if !self.is_rolled(summary)
                     && !self.is_left_to_reloader(&workload)
                     && (summary.has_template || self.restarts_in_place(summary))

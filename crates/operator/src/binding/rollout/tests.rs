@@ -458,3 +458,43 @@ fn every_failed_workload_is_remembered() {
         assert_eq!(failed.len(), count);
     }
 }
+
+fn without_probe() -> WorkloadSummary {
+    WorkloadSummary { replicas: 2, lacks_readiness_check: true, ..workload("Deployment") }
+}
+
+#[test]
+fn a_workload_that_would_lose_every_pod_to_a_crash_tries_one_pod_first() {
+    let crashing = PodSummary { failure: Some("exited".into()), ..unready(2) };
+    let recreating = WorkloadSummary { replicas: 2, recreates_pods: true, ..workload("Deployment") };
+    for summary in [without_probe(), recreating] {
+        for (now, pods, evictions, state, rolls) in [
+            (0, [pod(-9), pod(-9)], 0, "Progressing", false),
+            (1, [pod(-9), pod(-9)], 1, "Progressing", false),
+            (100, [pod(-9), PodSummary { terminates_by: Some(at(90)), ..pod(-9) }], 0, "Progressing", false),
+            (11, [pod(-9), pod(2)], 0, "Progressing", false),
+            (12, [pod(-9), pod(2)], 0, "Progressing", true),
+            (300, [pod(-9), crashing.clone()], 0, "Failed", false),
+            (300, [pod(-9), stuck(2)], 0, "Failed", false),
+            // A disruption budget has refused the eviction.
+            (60, [pod(-9), pod(-9)], 0, "Progressing", true),
+        ] {
+            let users = users(summary.clone(), &pods);
+            assert_plan(&rollout(now), &users, state, rolls);
+            assert_eq!(rollout(now).plan(&users).pods_to_evict.len(), evictions, "{now}: {pods:?}");
+        }
+    }
+}
+
+#[test]
+fn a_workload_that_cannot_spare_a_pod_or_has_lost_its_login_is_rolled_at_once() {
+    for (rollout, summary) in [
+        (rollout(1), WorkloadSummary { replicas: 1, ..without_probe() }),
+        (rollout(1), WorkloadSummary { hold_reason: Some("it is paused".into()), ..without_probe() }),
+        (locked_out(1), without_probe()),
+    ] {
+        let users = users(summary, &[pod(-9), pod(-9)]);
+        let plan = rollout.plan(&users);
+        assert_eq!((plan.workloads_to_roll.len(), plan.pods_to_evict.len()), (1, 0), "{plan:?}");
+    }
+}
