@@ -54,9 +54,10 @@ async fn committed_secrets_are_refused_and_replaced_within_ten_seconds() {
             && !login.works(&stage.postgres).await
     })
     .await;
-    assert!(started.elapsed() < RESPONSE_TIME, "the response took {:?}", started.elapsed());
+    let elapsed = started.elapsed();
 
     let output = revoking.wait_with_output().unwrap();
+    assert!(elapsed < RESPONSE_TIME, "the response took {elapsed:?}");
     let Output { status, stdout, .. } = &output;
     let printed = format!("{output:?}");
     assert!(status.success() && !printed.contains(&token) && !printed.contains(&login.password), "{printed}");
@@ -121,7 +122,8 @@ async fn start_application(stage: &Stage, credential: &str, request: &str) -> Ch
         ..Default::default()
     };
     stage.apply(vec![consumer.into()]).await;
-    let script = format!(r#"while :; do {request} >/dev/null && echo "$SECRET"; sleep 0.2; done"#);
+    let script =
+        format!(r#"while kill -0 $PPID; do {request} >/dev/null && echo "$SECRET"; sleep 0.2; done"#);
     let line = format!(
         "exec --credential {credential} --consumer {name} --env SECRET=password --env LOGIN=username --"
     );

@@ -7,10 +7,10 @@ use tokio::time::{Instant, sleep};
 use types::time::Span;
 
 use crate::{
-    all_names,
     connection::Connection,
     find_kind,
     kind::{RecipeKind, Settings},
+    names_with_key_formats,
     run::Run,
     schema::{Pattern, Role, Verb},
     scope::Stop,
@@ -57,7 +57,7 @@ impl KeyFormat {
     /// All formats, starting with those whose keys can revoke themselves.
     #[must_use]
     pub fn all() -> Vec<Self> {
-        let kinds = all_names().into_iter().filter_map(find_kind);
+        let kinds = names_with_key_formats().into_iter().filter_map(find_kind);
         let mut formats: Vec<_> = kinds
             .filter_map(|kind| Some(Self { kind, pattern: kind.recipe.keys.pattern.as_ref()? }))
             .collect();

@@ -87,6 +87,17 @@ fn all_names() -> BTreeSet<&'static str> {
     lock(&LOADED).keys().copied().chain(CATALOG.iter().map(|(name, _)| *name)).collect()
 }
 
+/// Leaves out the embedded recipes that have no key format, because parsing them would delay the revocation of a leak.
+fn names_with_key_formats() -> BTreeSet<&'static str> {
+    let embedded = CATALOG.iter().filter(|(_, text)| declares_key_pattern(text)).map(|(name, _)| *name);
+    lock(&LOADED).keys().copied().chain(embedded).collect()
+}
+
+/// A test ensures that the catalog writes `keys.pattern` in this form.
+fn declares_key_pattern(text: &str) -> bool {
+    text.lines().any(|line| line.starts_with("keys:") && line.contains("pattern:"))
+}
+
 fn find_kind(name: &str) -> Option<&'static RecipeKind> {
     let mut loaded = lock(&LOADED);
     if !loaded.contains_key(name) {

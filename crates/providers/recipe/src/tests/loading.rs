@@ -4,7 +4,8 @@ use provider_sdk::KindSource as _;
 
 use super::*;
 use crate::{
-    CATALOG, KeyFormat, MAX_RECIPE_BYTES, Recipes, check_recipe, parse_recipe, read_directory, schema::Role,
+    CATALOG, KeyFormat, MAX_RECIPE_BYTES, Recipes, check_recipe, declares_key_pattern, parse_recipe,
+    read_directory, schema::Role,
 };
 
 #[test]
@@ -14,6 +15,11 @@ fn catalog_recipes_are_valid_and_documented() {
     for (name, text) in CATALOG {
         let recipe = parse_recipe(name, text).unwrap();
         assert_eq!(*recipe.name, *name);
+        assert_eq!(
+            declares_key_pattern(text),
+            recipe.keys.pattern.is_some(),
+            "{name}: write `keys` on one line"
+        );
         let describes_setup = !recipe.rights.is_empty() && !recipe.account.is_empty();
         assert!(recipe.tested.is_some() && (describes_setup || recipe.kind == Role::Key), "{name}");
     }
