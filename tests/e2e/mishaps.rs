@@ -6,6 +6,7 @@ mod api_key;
 mod certificate;
 mod database;
 mod signing_key;
+mod single_user;
 mod site;
 mod ssh_key;
 

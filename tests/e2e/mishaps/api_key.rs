@@ -24,15 +24,10 @@ impl SecretKind for ApiKey {
 
     async fn start(node: &SingleNode) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let ((process, gitea), store) = (start_gitea(directory.path()).await, Openbao::start().await);
-        let (issuer_proxy, store_proxy) = (proxy_for(&gitea.url).await, proxy_for(&store.url()).await);
-        fs::write(node.path("bao.token"), store.token("revolve", POLICY).await).unwrap();
-        node.run(&format!("chmod 600 bao.token; printf {ADMIN_PASSWORD} >admin.password"));
-        let address = store_proxy.address();
-        let spec = format!(
-            "kind: vault-kv, access: {{token: {{file: bao.token}}}}, params: {{url: 'http://{address}'}}"
-        );
-        node.run(&SingleNode::apply("Store", "vault", &spec));
+        let ((process, gitea), (store, store_proxy)) =
+            (start_gitea(directory.path()).await, start_store(node).await);
+        let issuer_proxy = proxy_for(&gitea.url).await;
+        node.run(&format!("printf {ADMIN_PASSWORD} >admin.password"));
         let target = format!(
             "provider: gitea-access-token, access: {{password: {{file: admin.password}}}}, \
              params: {{url: 'http://{}', admin_user: revolve, scopes: 'read:user'}}",
@@ -49,14 +44,8 @@ impl SecretKind for ApiKey {
 
     /// A store that still hands the copy out counts too.
     fn use_copy(&self) -> String {
-        let read = format!(
-            r#"curl -fsS -H "X-Vault-Token: $(cat bao.token)" {}/v1/secret/data/shop"#,
-            self.store.url()
-        );
-        format!(
-            r#"{} || test "$({read} | jq -r .data.data.password)" != "$(cat web1.value)""#,
-            self.use_value("copy")
-        )
+        let read = read_stored_password(&self.store);
+        format!(r#"{} || test "$({read})" != "$(cat web1.value)""#, self.use_value("copy"))
     }
 
     async fn set_mishap(&mut self, _: &SingleNode, mishap: Mishap, is_on: bool) -> String {
@@ -73,6 +62,28 @@ impl SecretKind for ApiKey {
         }
         "store `vault`".to_owned()
     }
+}
+
+/// Declares the store `vault`, which Revolve reaches through the returned proxy.
+pub async fn start_store(node: &SingleNode) -> (Openbao, Proxy) {
+    let store = Openbao::start().await;
+    let proxy = proxy_for(&store.url()).await;
+    fs::write(node.path("bao.token"), store.token("revolve", POLICY).await).unwrap();
+    node.run("chmod 600 bao.token");
+    let address = proxy.address();
+    let spec = format!(
+        "kind: vault-kv, access: {{token: {{file: bao.token}}}}, params: {{url: 'http://{address}'}}"
+    );
+    node.run(&SingleNode::apply("Store", "vault", &spec));
+    (store, proxy)
+}
+
+/// A script that prints the password of `shop` in the store.
+pub fn read_stored_password(store: &Openbao) -> String {
+    format!(
+        r#"curl -fsS -H "X-Vault-Token: $(cat bao.token)" {}/v1/secret/data/shop | jq -r .data.data.password"#,
+        store.url()
+    )
 }
 
 pub async fn proxy_for(url: &str) -> Proxy {

@@ -4,7 +4,7 @@ use harness::{Postgres, Proxy, stage::SingleNode, surroundings};
 
 use super::site::{Mishap, SecretKind, declare, set_unreachable};
 
-const ROLES: &str = "CREATE ROLE revolve LOGIN CREATEROLE PASSWORD 'admin-of-the-test'; \
+pub const ROLES: &str = "CREATE ROLE revolve LOGIN CREATEROLE PASSWORD 'admin-of-the-test'; \
     GRANT pg_signal_backend, pg_read_all_stats TO revolve; \
     CREATE ROLE app_a LOGIN ADMIN revolve; CREATE ROLE app_b LOGIN ADMIN revolve";
 
@@ -56,7 +56,7 @@ impl SecretKind for DatabaseLogin {
     }
 }
 
-fn log_in(server: &Postgres, file: &str) -> String {
+pub fn log_in(server: &Postgres, file: &str) -> String {
     let psql = surroundings::postgres_bin().join("psql");
     format!(
         r#"{} "host=127.0.0.1 port={} dbname=postgres $(cat {file}.value)" -wc 'SELECT 1'"#,
