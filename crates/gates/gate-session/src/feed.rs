@@ -60,7 +60,7 @@ pub async fn follow_feed(gate: Arc<GateContext>, verify: VerifyLogin) -> Infalli
 }
 
 /// Whether a read that was refused with `code` leaves the gate no version to wait for. Most of a snapshot is acknowledged
-/// for all credentials at once, so waiting for this one would block the revocations of the others.
+/// for all credentials at once, so waiting for this one would block the older events of the others.
 pub(super) fn is_final_refusal(gate: &GateContext, credential: &str, code: &str) -> bool {
     match code {
         // A suspension withholds only credentials without an outstanding event, and ends only with an acknowledgement.
@@ -97,6 +97,7 @@ pub(super) struct PendingAcks {
     reported_blocker: Option<(String, Instant)>,
 }
 
+#[derive(Clone)]
 struct PendingRevisions {
     revisions: RangeInclusive<u64>,
     /// The unmet conditions, by credential. The revisions are enforced once this is empty.
@@ -305,7 +306,7 @@ impl PendingAcks {
     }
 
     /// Applies a snapshot. The event of an open rotation gets a receipt of its own, which depends only on its credential.
-    /// The other revisions may be about any credential, so they wait for all.
+    /// The other revisions may be about any credential, so they wait for all until a review names their credential.
     pub fn apply_snapshot(&mut self, gate: &GateContext, snapshot: &v1::Snapshot) {
         let conditions: Vec<_> = gate
             .credentials
@@ -332,6 +333,11 @@ impl PendingAcks {
     /// Returns the first range of revisions that can be acknowledged, and logs what blocks the others.
     pub fn next_enforced_range(&mut self, gate: &GateContext) -> Option<RangeInclusive<u64>> {
         self.reopen_refused_rotations(gate);
+        if let Some(review) = gate.last_review.borrow().as_ref() {
+            for (&revision, credential) in &review.outstanding_events {
+                self.separate_event(revision, credential);
+            }
+        }
         let now = Instant::now();
         for entry in &mut self.entries {
             let is_warning_due = now >= entry.warn_at;
@@ -371,9 +377,16 @@ impl PendingAcks {
                 .find_map(|(credential, condition)| gate.credential(credential).failure_for(*condition))?;
             Some((entry, text::truncate::sanitize_line(&failure, MAX_DETAIL_BYTES)))
         });
-        // Each open rotation splits a snapshot's range once more, and those parts must not displace a rotation.
+        // Each named event splits a snapshot's range once more, and those parts must not displace a rotation.
+        let begins_overlap = |entry: &PendingRevisions| {
+            self.overlaps.values().any(|(revision, _)| entry.revisions.contains(revision))
+        };
         failed
-            .take(MAX_REPORTED_EVENTS + gate.credentials.len())
+            .enumerate()
+            .filter(|(index, (entry, _))| {
+                *index < MAX_REPORTED_EVENTS + gate.credentials.len() || begins_overlap(entry)
+            })
+            .map(|(_, failure)| failure)
             .find(|(entry, detail)| {
                 now >= entry.received_at + FAILURE_REPORT_DELAY
                     && entry.reported_failure.as_ref() != Some(detail)
@@ -425,6 +438,31 @@ impl PendingAcks {
         self.untested.retain(|revision| !acknowledged.contains(revision));
         // An acknowledgement clears the blocker at the cluster.
         self.reported_blocker = None;
+    }
+
+    /// Gives an event that a snapshot has replaced a receipt of its own, which waits only for the event's credential.
+    fn separate_event(&mut self, revision: u64, credential: &str) {
+        let waits_for_others = |entry: &PendingRevisions| {
+            entry.revisions.contains(&revision) && entry.conditions.iter().any(|(name, _)| name != credential)
+        };
+        let Some(index) = self.entries.iter().position(waits_for_others) else { return };
+        let whole = self.entries.remove(index);
+        let (first, last) = (*whole.revisions.start(), *whole.revisions.end());
+        let is_untested = self.untested.contains(&last);
+        // The last part goes first, because each is inserted at the same index.
+        for revisions in [revision + 1..=last, revision..=revision, first..=revision.saturating_sub(1)] {
+            if revisions.is_empty() {
+                continue;
+            }
+            let mut part = PendingRevisions { revisions, ..whole.clone() };
+            if part.revisions.contains(&revision) {
+                part.conditions.retain(|(name, _)| name == credential);
+            }
+            if is_untested {
+                self.untested.push(*part.revisions.end());
+            }
+            self.entries.insert(index, part);
+        }
     }
 
     /// Makes an acknowledged rotation pending again if the upstream refuses its key during the overlap. The failure is then

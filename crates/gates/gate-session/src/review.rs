@@ -170,6 +170,7 @@ impl<'a> ReviewLoop<'a> {
             cluster_id: response.cluster_id,
             credentials: response.credentials,
             rotations: response.rotations,
+            outstanding_events: response.outstanding_events,
             rejection: None,
         };
         self.store_last_review(last_review);

@@ -85,6 +85,8 @@ pub(super) struct LastReview {
     pub credentials: Vec<v1::GateCredential>,
     /// The open rotations, by the revision of their event.
     pub rotations: BTreeMap<u64, v1::GateRotation>,
+    /// The credential of each recent event that the gate's consumer has not enforced, by revision.
+    pub outstanding_events: BTreeMap<u64, String>,
     /// Why the cluster no longer accepts the gate.
     pub rejection: Option<Refusal>,
 }

@@ -208,6 +208,23 @@ async fn after_a_snapshot_a_failing_upstream_neither_fails_nor_blocks_another_cr
 }
 
 #[tokio::test]
+async fn after_a_snapshot_a_revocation_waits_only_for_its_own_credential() {
+    let fixture = TestGate::with_credentials(listener(), &[CREDENTIAL, "other"]);
+    let (gate, mut pending) = (&fixture.gate, PendingAcks::default());
+    pending.apply_snapshot(gate, &v1::Snapshot { revision: 9, versions: Vec::new() });
+    let events = [(1, ""), (4, CREDENTIAL), (6, "other"), (9, CREDENTIAL)];
+    let outstanding_events = events.map(|(revision, name)| (revision, name.to_owned())).into();
+    fixture.apply_review(v1::ReviewResponse { outstanding_events, ..review() }).await;
+    assert_eq!(acknowledge_all(&mut pending, &fixture), [(1, 1)], "a grant's event waits for no credential");
+
+    fixture.complete_fetch(2).await;
+    assert_eq!(acknowledge_all(&mut pending, &fixture), [(4, 4), (9, 9)]);
+    let other = gate.credential("other");
+    other.accept_version(other.wait_until_stale().await, secret(1));
+    assert_eq!(acknowledge_all(&mut pending, &fixture), [(2, 3), (5, 8)]);
+}
+
+#[tokio::test]
 async fn after_a_snapshot_a_refusal_of_the_new_key_is_reported_while_the_old_key_works() {
     let listed = [(1, "tainted"), (2, "active")];
     for (versions, expected) in [(&listed[..], Some(5..=5)), (&listed[1..], None)] {

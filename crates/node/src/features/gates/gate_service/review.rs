@@ -9,6 +9,7 @@ use model::{
     State,
     access::certificate::CertificateSerial,
     caps,
+    feed::event::EventSubject,
     level::Level,
     name::{ConsumerName, GrantId, IdentityName},
     process::grant::GrantEnd,
@@ -23,6 +24,11 @@ use crate::{
     service::{admin::secret::gate_connection_params, call::ApiCall, policy_evaluator},
     task::credential_target,
 };
+
+/// How many of the newest events a review searches for outstanding ones, and how many of those it names. After a snapshot,
+/// a gate acknowledges the others once all its credentials work.
+const MAX_SEARCHED_EVENTS: usize = 4_096;
+const MAX_NAMED_EVENTS: usize = 256;
 
 /// Why a gate must close a session. The message is sent to the gate.
 #[derive(Debug, thiserror::Error)]
@@ -93,6 +99,7 @@ pub(super) async fn review_sessions(
             .map(|credential| gate_credential(&state, &gate, credential))
             .collect(),
         rotations: credentials.iter().filter_map(|it| gate_rotation(&state, &gate, it)).collect(),
+        outstanding_events: outstanding_event_credentials(&state, &gate),
         ended,
         now_ms: review.now.0,
         ended_passwords: reports.ended_passwords(&state),
@@ -228,6 +235,21 @@ fn gate_credential(state: &State, gate: &ConsumerName, credential: &Credential) 
         overdue_versions: state.overdue_versions_of(credential).to_vec(),
         halted_version: state.halted_version_of(gate, credential).unwrap_or_default(),
     }
+}
+
+/// The credential of each recent event that the gate has yet to enforce, by revision. It is empty for a grant's event.
+fn outstanding_event_credentials(state: &State, gate: &ConsumerName) -> BTreeMap<u64, String> {
+    let Some(consumer) = state.consumers().get(gate) else { return BTreeMap::new() };
+    let newest = state.events().values().rev().take(MAX_SEARCHED_EVENTS);
+    newest
+        .take_while(|event| event.revision > consumer.enforced.cursor())
+        .filter(|event| consumer.is_recipient_of(event) && !consumer.has_settled(event.revision))
+        .take(MAX_NAMED_EVENTS)
+        .map(|event| match &event.about {
+            EventSubject::Version { credential, .. } => (event.revision, credential.to_string()),
+            EventSubject::Grant(_) => (event.revision, String::new()),
+        })
+        .collect()
 }
 
 /// The credential's open rotation and the revision of its event, if that event is part of the gate's feed.

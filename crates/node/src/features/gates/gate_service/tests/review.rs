@@ -1,8 +1,8 @@
 use model::{
     access::certificate::CertificateSubject,
     caps,
-    command::{LockIdentity, RevokeCertificate, RevokeToken},
-    feed::event::ReasonCode,
+    command::{CreateRevocation, LockIdentity, RevokeCertificate, RevokeToken},
+    feed::event::{ReasonCode, RevocationSubject},
     time::Span,
 };
 
@@ -119,6 +119,22 @@ async fn policies_are_sent_whenever_their_texts_differ() {
     // `other` has had the same number of changes, as can happen after a restore.
     let restored = other.review_at("gate-1", since(&first.policy_version)).await.unwrap();
     assert!(restored.policies["guard"].starts_with("forbid"));
+}
+
+#[tokio::test]
+async fn a_review_names_the_credential_of_each_event_that_the_gate_has_yet_to_enforce() {
+    let fixture = GateFixture::start();
+    fixture.apply(CreateRevocation {
+        subject: RevocationSubject::Version("orders-db".parse().unwrap(), 1),
+        code: ReasonCode::Hold,
+        reason: "drill".into(),
+        ack_within: Span::minutes(1),
+    });
+    let hold = (fixture.state().revision(), "orders-db".to_owned());
+    for (gate, expected) in [("gate-1", vec![hold]), ("gate-2", Vec::new())] {
+        let review = fixture.review_at(gate, v1::ReviewRequest::default()).await.unwrap();
+        assert_eq!(Vec::from_iter(review.outstanding_events), expected, "{gate}");
+    }
 }
 
 #[tokio::test]
