@@ -55,7 +55,7 @@ pub struct SecretSupplier {
     /// In lower case. `None` if the token was not a personal one, such as the cluster's first token.
     pub person: Option<String>,
     pub at: Time,
-    /// The people who supplied earlier secrets, newest first. Revolve cannot tell whether those still work.
+    /// The people who supplied earlier secrets, newest first. Those secrets may still work.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub earlier: Vec<String>,
 }

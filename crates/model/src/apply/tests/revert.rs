@@ -234,24 +234,49 @@ fn a_departure_during_an_abort_is_followed_by_a_rotation_and_spares_the_readers_
     }
 }
 
-/// A published rotation with a store and a consumer, after an abort whose rollback has failed twice.
-fn failing_rollback(strategy: Strategy, level: Level, failure: StepFailure) -> (Machine, RotationId) {
+/// A rotation with a store and a consumer, whose `publish` or `rollback` has failed twice. `params` are added to the target.
+fn failing_step(
+    step: Step,
+    strategy: Strategy,
+    level: Level,
+    params: &[(&str, &str)],
+    failure: StepFailure,
+) -> (Machine, RotationId) {
     let mut machine = Machine::with_credential(strategy.clone());
     machine.ok(RaiseLevel { to: level });
+    if !params.is_empty() {
+        let mut proxied = target(machine.credential().target.as_str());
+        proxied.params.extend(params.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
+        machine.ok(proxied);
+    }
     machine.ok(PutStore { name: name("kv"), kind: "vault".into(), params: [].into(), access: None });
     let stores = vec![SecretPlacement { store: name("kv"), path: "orders".into(), keys: [].into() }];
     machine.ok(PutCredential { stores, ..credential("orders-db", strategy) });
     let id = machine.trigger();
     machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify]);
     machine.ok(consumer("edge", true));
-    machine.perform(id, &[Step::Publish]);
-    machine.ok(AbortRotation { id, reason: "errors".into() });
+    if step == Step::Rollback {
+        machine.perform(id, &[Step::Publish]);
+        machine.ok(AbortRotation { id, reason: "errors".into() });
+    }
     let outcome = StepOutcome::Failed { failure, retry_after: Span(0) }.downgrade_to(level);
     for _ in 0..2 {
-        machine.attempt(Job::Rotation(id), Step::Rollback, outcome.clone());
+        machine.attempt(Job::Rotation(id), step, outcome.clone());
         machine.wait_for_retry(id);
     }
     (machine, id)
+}
+
+fn failing_rollback(strategy: Strategy, level: Level, failure: StepFailure) -> (Machine, RotationId) {
+    failing_step(Step::Rollback, strategy, level, &[], failure)
+}
+
+pub(super) fn failing_publication(
+    strategy: Strategy,
+    level: Level,
+    params: &[(&str, &str)],
+) -> (Machine, RotationId) {
+    failing_step(Step::Publish, strategy, level, params, store_failure(FailureClass::Unreachable))
 }
 
 fn store_failure(class: FailureClass) -> StepFailure {
@@ -301,34 +326,6 @@ fn a_rollback_that_is_given_up_after_consumers_have_switched_back_publishes_the_
     machine.perform(id, &[Step::Probe, Step::Verify, Step::Publish]);
     assert_eq!((machine.credential().current, machine.version_state(1)), (Some(2), VersionState::Tainted));
     assert_eq!(machine.feed().last(), Some(&CredentialRotated));
-}
-
-/// A rotation whose publication has failed twice at a store. `params` are added to the target.
-pub(super) fn failing_publication(
-    strategy: Strategy,
-    level: Level,
-    params: &[(&str, &str)],
-) -> (Machine, RotationId) {
-    let mut machine = Machine::with_credential(strategy.clone());
-    machine.ok(RaiseLevel { to: level });
-    if !params.is_empty() {
-        let mut proxied = target(machine.credential().target.as_str());
-        proxied.params.extend(params.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
-        machine.ok(proxied);
-    }
-    machine.ok(PutStore { name: name("kv"), kind: "vault".into(), params: [].into(), access: None });
-    let stores = vec![SecretPlacement { store: name("kv"), path: "orders".into(), keys: [].into() }];
-    machine.ok(PutCredential { stores, ..credential("orders-db", strategy) });
-    let id = machine.trigger();
-    machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify]);
-    machine.ok(consumer("edge", true));
-    let failure = store_failure(FailureClass::Unreachable);
-    let outcome = StepOutcome::Failed { failure, retry_after: Span(0) }.downgrade_to(level);
-    for _ in 0..2 {
-        machine.attempt(Job::Rotation(id), Step::Publish, outcome.clone());
-        machine.wait_for_retry(id);
-    }
-    (machine, id)
 }
 
 #[test]
