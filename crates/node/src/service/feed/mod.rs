@@ -211,6 +211,7 @@ impl FeedHandler {
                 view.clone(),
                 request.after_revision,
                 heartbeat,
+                stated_use,
                 sender,
             );
             tokio::select! {

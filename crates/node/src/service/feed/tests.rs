@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use api::v1;
+use document::FromRequest as _;
 use futures::StreamExt as _;
 use model::{
     access::token::Role,
@@ -356,6 +357,43 @@ async fn a_new_reader_waits_until_a_restore_that_may_have_lost_revocations_is_co
             assert_eq!(snapshot.err().map(|status| status.code()), expected);
             let mut running = watch(&node, "gate", watch_after(1)).await;
             next(&mut running).await.unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+async fn only_agents_and_gates_resume_from_a_snapshot_before_a_restore_is_confirmed() {
+    let node = node().upgraded();
+    hold_and_lift(&node, "first");
+    // Position 1 precedes these consumers, so they need a snapshot.
+    for (name, gate) in [("plain", false), ("proxy", true)] {
+        let subscription = Some(v1::Subscription { credentials: vec!["first".into()], ..Default::default() });
+        let wire =
+            v1::Consumer { name: name.into(), owner: "ops".into(), gate, subscription, ..Default::default() };
+        node.cluster.apply("test", Command::from(PutConsumer::from_request(wire).unwrap())).unwrap();
+        node.issue_token(name, Role::Consumer, Some(name), None);
+    }
+    let (backup, ledger) = Default::default();
+    let restore = model::command::RecordRestore {
+        backup_at: Time(1),
+        backup,
+        ledger,
+        accepted_loss: None,
+        is_from_archive: true,
+        is_rehearsal: false,
+    };
+    let confirm = model::command::ConfirmRestore { reason: "checked".into() };
+    for (command, is_confirmed) in [(Command::from(restore), false), (confirm.into(), true)] {
+        node.cluster.apply("test", command).unwrap();
+        for (token, list, is_served) in
+            [("plain", "", is_confirmed), ("plain", "first", true), ("proxy", "", true)]
+        {
+            let mut request = node.request(token, watch_after(1));
+            request.metadata_mut().insert(api::INSTANCE_CREDENTIALS, list.parse().unwrap());
+            let mut stream = node.feed().watch(request).await.unwrap().into_inner();
+            let is_snapshot = next(&mut stream).await.map(|it| matches!(it, Message::Snapshot(_)));
+            let expected = if is_served { Ok(true) } else { Err(Code::Unavailable) };
+            assert_eq!(is_snapshot.map_err(|status| status.code()), expected, "{token} with `{list}`");
         }
     }
 }

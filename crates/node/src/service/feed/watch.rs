@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use api::v1;
-use model::{State, command::RecordDelivery, refusal::Code};
+use model::{State, command::RecordDelivery, feed::unnamed_streams::StatedUse, refusal::Code};
 use tokio::time::Instant;
 use v1::watch_response::Message;
 
@@ -36,11 +36,13 @@ pub async fn stream_feed(
     view: FeedView,
     after: u64,
     heartbeat: Duration,
+    stated_use: StatedUse,
     sender: Arc<WatchSender>,
 ) -> Result<(), StreamEnd> {
     let mut watcher = FeedWatcher {
         call: &call,
         cursor: FeedCursor::new(view, after),
+        stated_use,
         paused_until: Instant::now(),
         sender: &sender,
     };
@@ -50,6 +52,7 @@ pub async fn stream_feed(
 struct FeedWatcher<'a> {
     call: &'a ApiCall,
     cursor: FeedCursor,
+    stated_use: StatedUse,
     /// No event is sent before this instant.
     paused_until: Instant,
     sender: &'a WatchSender,
@@ -63,7 +66,6 @@ impl FeedWatcher<'_> {
         // beyond that state belongs to another cluster, or shows that the disks were rolled back.
         let mut linearized = context.shared_read.read().await.map_err(CallError::from)?;
         check_cursor(self.call, self.cursor.view(), self.cursor.revision(), &linearized.state).await?;
-        // A reader with a position is served, because an agent reports the revocations of keys that the restore has lost.
         if self.cursor.revision() == 0 {
             check_revocations_complete(&linearized.state)?;
         }
@@ -72,6 +74,9 @@ impl FeedWatcher<'_> {
         loop {
             match self.cursor.next_batch(&linearized.state)? {
                 FeedBatch::Snapshot(snapshot) => {
+                    if !self.uses_secrets(&linearized.state) {
+                        check_revocations_complete(&linearized.state)?;
+                    }
                     self.send_snapshot(snapshot).await?;
                     continue;
                 }
@@ -92,6 +97,17 @@ impl FeedWatcher<'_> {
             }
             linearized = self.wait_for_change(&mut revisions, heartbeat_due).await?;
         }
+    }
+
+    /// Whether the reader is a gate or a Kubernetes binding, or lists its credentials as an agent does. Such a reader may
+    /// resume before a restore is confirmed, because its secrets are withheld separately. It must still learn of repeated
+    /// revocations, and an agent reports the revocations of keys that were lost.
+    fn uses_secrets(&self, state: &State) -> bool {
+        let is_gate_or_binding = self.cursor.view().delivery_consumer().is_some_and(|name| {
+            state.check_gate(name).is_ok()
+                || state.source_of(&format!("consumer/{name}")).starts_with("kubernetes:")
+        });
+        is_gate_or_binding || self.stated_use != StatedUse::Unknown
     }
 
     /// Waits for a new event or the next heartbeat, and returns the state to send from.
