@@ -32,7 +32,7 @@ const NOT_QUICK: &[(&str, &str)] = &[
     ("model", "apply::tests::properties::seen::"),
     ("model", "apply::tests::properties::the_moves_reach"),
     ("node", "service::admin::tests::routes::random::the_random_steps_find"),
-    ("node", "service::feed::tests::a_consumer_behind_the_retained_history"),
+    ("node", "service::feed::tests::snapshots::a_consumer_behind_the_retained_history"),
     ("quick", "export::"),
     ("quick", "fingerprints::"),
 ];
