@@ -2,12 +2,12 @@
 
 use super::{
     incident::report,
-    machine::{Machine, consumer, name},
+    machine::{Machine, START, consumer, name, schedule},
     overlap_watch::{OVERLAP, acknowledge, idle, in_overlap, watch_for},
 };
 use crate::{
     command::{
-        AbortRotation, ConnectInstance, RaiseLevel, Receipt, RemoveConsumer, ReportInstance,
+        AbortRotation, ConnectInstance, PutSchedule, RaiseLevel, Receipt, RemoveConsumer, ReportInstance,
         ReportInstanceState, TriggerSchedule, WaiveReceipt,
     },
     features::leaks::fingerprint::LeakSubject,
@@ -21,6 +21,7 @@ use crate::{
     refusal::Code,
     resource::{credential::LeakAction, schedule::OverlapEndAction},
     time::Span,
+    timing::Timing,
 };
 
 const EARLY_CONSUMERS: [&[&str]; 3] = [&[], &["edge"], &["edge", "app"]];
@@ -127,6 +128,20 @@ fn a_routine_rotation_does_not_take_over_while_a_removed_consumer_may_return() {
     watch_for(&mut machine, id, Span::minutes(2), &idle());
     let next = machine.trigger();
     assert_eq!(machine.stage(next), RotationStage::Retire);
+}
+
+#[test]
+fn a_scheduled_run_is_skipped_while_a_removed_consumer_may_return() {
+    for (minutes, is_skipped) in [(1, true), (3, false)] {
+        let (mut machine, id) = overlap_with(Level::NEWEST, &["app"]);
+        machine.ok(RemoveConsumer { name: name("app") });
+        let phase = machine.now.plus(Span::minutes(minutes)).since(START);
+        let timing = Timing::Every { period: Span::days(1), phase };
+        machine.ok(PutSchedule { timing, ..schedule("nightly", "orders-db") });
+        watch_for(&mut machine, id, Span::minutes(minutes), &idle());
+        assert_eq!(machine.audit_count("schedule.due"), 1, "{minutes}");
+        assert_eq!(machine.credential().rotation == Some(id), is_skipped, "{minutes}");
+    }
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod admit;
 mod review;
+mod rotations;
 mod subtasks;
 
 use std::time::Duration;
