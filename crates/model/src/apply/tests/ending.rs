@@ -2,6 +2,7 @@
 
 use super::{
     Machine,
+    incident::report,
     lease::done,
     machine::{
         adopt, alternating, begin, consumer, credential, failed, overlapping, probed, revoke, schedule,
@@ -14,6 +15,7 @@ use crate::{
         AbortRotation, AnnounceNode, Command, FinishAttempt, PutCredential, PutTarget, RaiseLevel,
         RecordAttempts, RecordSecretRead, ReportReachable, TriggerSchedule,
     },
+    features::leaks::fingerprint::LeakSubject,
     feed::event::{ReasonCode, RevocationSubject},
     level::Level,
     name::{NodeId, RotationId},
@@ -24,7 +26,10 @@ use crate::{
         rotation::RotationStage,
     },
     refusal::Code,
-    resource::{credential::Strategy, schedule::OverlapEndAction},
+    resource::{
+        credential::{LeakAction, Strategy},
+        schedule::OverlapEndAction,
+    },
     time::{Span, Time},
 };
 
@@ -282,16 +287,26 @@ fn a_revocation_allows_for_a_late_install_from_before_the_rotation_that_it_inter
 }
 
 #[test]
-fn a_renewal_that_takes_over_an_overlap_does_not_wait_for_an_earlier_install() {
-    let mut machine = estate(alternating(), Level::SIXTH);
-    let first = machine.trigger();
-    machine.perform(first, &[Step::Prepare]);
-    machine.attempt(Job::Rotation(first), Step::Install, unknown());
-    machine.attempt(Job::Rotation(first), Step::Probe, probed(Liveness::Live));
-    machine.run(first);
-    assert!(machine.rotation(first).progress.retry.settled_by > machine.now);
-    let next = machine.trigger();
-    machine.perform(next, &[Step::Retire, Step::Sever, Step::ProveRefused, Step::Prepare]);
+fn a_takeover_waits_for_an_earlier_install_unless_it_replaces_a_leaked_value() {
+    for is_leaked in [false, true] {
+        let mut machine = estate(alternating(), Level::SIXTH);
+        let first = machine.trigger();
+        machine.perform(first, &[Step::Prepare]);
+        machine.attempt(Job::Rotation(first), Step::Install, unknown());
+        machine.attempt(Job::Rotation(first), Step::Probe, probed(Liveness::Live));
+        machine.run(first);
+        let deadline = machine.rotation(first).progress.retry.settled_by;
+        assert!(deadline > machine.now);
+        if is_leaked {
+            machine.ok(report(LeakSubject::Version(name("orders-db"), 2), Some(LeakAction::ReplaceFirst)));
+        } else {
+            let next = machine.trigger();
+            machine.refused(Code::NotYet, begin(Job::Rotation(next), Step::Retire));
+            machine.wait_until(deadline);
+        }
+        let next = machine.credential().rotation.unwrap();
+        machine.perform(next, &[Step::Retire, Step::Sever, Step::ProveRefused, Step::Prepare]);
+    }
 }
 
 #[test]

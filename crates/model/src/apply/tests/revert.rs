@@ -4,7 +4,7 @@ use super::{
     Machine,
     incident::report,
     instances::Rollout,
-    machine::{alternating, consumer, credential, overlapping, revoke, schedule, single, target},
+    machine::{alternating, begin, consumer, credential, overlapping, revoke, schedule, single, target},
     name,
 };
 use crate::{
@@ -23,6 +23,7 @@ use crate::{
         attempt::{FailureClass, Job, Step, StepFailure, StepOutcome, UnfinishedStep},
         rotation::{RotationCause, RotationStage},
     },
+    refusal::Code,
     resource::{
         credential::{LeakAction, SecretPlacement, Strategy, VersionState},
         schedule::OverlapEndAction,
@@ -373,5 +374,37 @@ fn consumers_keep_their_password_while_a_proxy_may_be_waiting_for_the_store() {
     {
         let (machine, _) = failing_publication(single(), Level::SIXTH, &[param]);
         assert_eq!(machine.credential().current, Some(1), "{param:?}");
+    }
+}
+
+#[test]
+fn only_a_routine_rotation_waits_for_a_late_write_of_the_previous_one() {
+    use LeakAction::{ReplaceFirst, Revoke};
+    for (is_triggered, leak) in [
+        (true, None),
+        (true, Some(ReplaceFirst)),
+        (true, Some(Revoke)),
+        (false, Some(ReplaceFirst)),
+        (false, Some(Revoke)),
+    ] {
+        let (mut machine, id) = failing_publication(single(), Level::SIXTH, &[]);
+        machine.perform(id, &[Step::Publish]);
+        machine.deliver("edge");
+        for revision in 1..=machine.state.revision() {
+            machine.enforce("edge", revision);
+        }
+        machine.run(id);
+        assert_eq!(machine.stage(id), RotationStage::Settled);
+        if is_triggered {
+            let next = machine.trigger();
+            machine.refused(Code::NotYet, begin(Job::Rotation(next), Step::Prepare));
+        }
+        if leak.is_some() {
+            machine.ok(report(LeakSubject::Version(name("orders-db"), 2), leak));
+        } else {
+            machine.wait_until(machine.rotation(id).progress.retry.settled_by);
+        }
+        machine.run(machine.credential().rotation.unwrap());
+        assert_eq!(machine.credential().current, Some(3), "{is_triggered}, {leak:?}");
     }
 }

@@ -9,7 +9,7 @@ use super::{Rotation, RotationCause, RotationOrder, RotationStage};
 use crate::{
     State,
     level::Level,
-    name::NodeId,
+    name::{CredentialName, NodeId},
     note::{NoteCode, note},
     process::{
         Job,
@@ -112,13 +112,21 @@ impl State {
             return;
         }
         let Some(credential) = self.credentials().get(&rotation.credential) else { return };
-        let ended =
-            self.index.ended_rotations_of(&rotation.credential).filter_map(|id| self.rotations().get(&id));
-        let deadline = ended
-            .filter(|earlier| earlier.progress.retry.settled_by > self.now() && earlier.had_unknown_change())
-            .map(|earlier| earlier.progress.retry.settled_by)
-            .max();
-        let Some(deadline) = deadline else { return };
+        let is_routine =
+            matches!(rotation.cause, RotationCause::Due { .. } | RotationCause::Triggered { .. })
+                && !self.is_renewal_due(&credential.name);
+        // A late write would replace the new value in a store. That cannot change the target, so `settled_by` stays as it
+        // is, and a revocation that interrupts this rotation does not wait.
+        if is_routine
+            && let Some(deadline) =
+                self.late_request_deadline(&credential.name, Rotation::had_failed_store_write)
+        {
+            rotation.progress.retry.not_before = deadline;
+        }
+        let Some(deadline) = self.late_request_deadline(&credential.name, Rotation::had_unknown_change)
+        else {
+            return;
+        };
         // A request about an issued key or certificate cannot touch another one, and waiting could let that one expire.
         let is_certificate =
             self.targets().get(&credential.target).is_some_and(|it| it.profile().is_certificate);
@@ -128,15 +136,29 @@ impl State {
             return;
         }
         let ends_first = rotation.order != RotationOrder::OverlapFirst;
-        // A rotation that takes over an overlap ends and reuses the old user, while the request was for the current one.
-        let changes_other_user =
-            ends_first && matches!(credential.strategy, Strategy::AlternatingUsers { .. });
+        // A takeover ends and reuses the old user, while the request was usually for the current one. That small risk must
+        // not delay the replacement of a value that is exposed or expires.
+        let is_urgent_takeover =
+            ends_first && !is_routine && matches!(credential.strategy, Strategy::AlternatingUsers { .. });
         if ends_first && rotation.cause == RotationCause::Revoked {
             rotation.retire_again_at = Some(deadline);
-        } else if !changes_other_user {
-            rotation.progress.retry.not_before = deadline;
+        } else if !is_urgent_takeover {
+            rotation.progress.retry.not_before = rotation.progress.retry.not_before.max(deadline);
         }
         rotation.progress.retry.settled_by = deadline;
+    }
+
+    /// Until when a request may still arrive from a finished rotation for which `has_sent_request` holds.
+    fn late_request_deadline(
+        &self,
+        credential: &CredentialName,
+        has_sent_request: fn(&Rotation) -> bool,
+    ) -> Option<Time> {
+        let ended = self.index.ended_rotations_of(credential).filter_map(|id| self.rotations().get(&id));
+        ended
+            .filter(|earlier| earlier.progress.retry.settled_by > self.now() && has_sent_request(earlier))
+            .map(|earlier| earlier.progress.retry.settled_by)
+            .max()
     }
 
     /// Returns the stage to enter: `retire` if an early ending is done and has to be repeated, and otherwise `next`.
@@ -188,6 +210,12 @@ impl State {
 }
 
 impl Rotation {
+    /// Whether an attempt to write the stores has not succeeded. A timeout at a store is reported as a failure.
+    fn had_failed_store_write(&self) -> bool {
+        !self.publishes_to.is_empty()
+            && self.history.iter().any(|entry| entry.is_store_write() && !entry.note.has_code(NoteCode::Done))
+    }
+
     /// Whether an attempt to change a login has had an unknown outcome.
     fn had_unknown_change(&self) -> bool {
         use RotationStage::{Install, Retire, Rollback};

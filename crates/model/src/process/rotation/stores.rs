@@ -293,6 +293,11 @@ impl State {
         if rotation.stage == RotationStage::Retire {
             rotation.progress.retry = rotation.progress.retry.after_cancelling(None);
         }
+        // A rotation that has not begun stops waiting for a late write to a store.
+        let retry = &mut rotation.progress.retry;
+        if rotation.stage == RotationStage::Prepare && retry.count == 0 && retry.cancelled_fence.is_none() {
+            retry.not_before = retry.not_before.min(retry.settled_by);
+        }
         let has_unawaited_users = self.has_unawaited_users(&rotation);
         self.write_rotation(rotation);
         // The wait for them is over, and the next check of the target may come only after the deadline of a leak.
