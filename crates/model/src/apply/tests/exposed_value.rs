@@ -9,7 +9,9 @@ use super::{
 };
 use crate::{
     caps,
-    command::{ForgetInstances, RaiseLevel, RecordDeparture, RecordSecretRead},
+    command::{
+        ForgetInstances, RaiseLevel, RecordDeparture, RecordSecretRead, ReportInstance, RetryRotation,
+    },
     features::leaks::fingerprint::LeakSubject,
     feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
@@ -248,4 +250,20 @@ fn a_lost_instance_does_not_override_the_policy_for_a_consumer_that_has_not_swit
     let (id, deadline) = EXPOSURES[0].start_overlap(&mut machine);
     machine.wait_until(deadline);
     assert_eq!(machine.stage(id), RotationStage::Quarantined);
+}
+
+#[test]
+fn a_retry_gives_a_lost_instance_no_second_overlap() {
+    for exposure in EXPOSURES.into_iter().filter(|it| !it.is_leak) {
+        let mut machine = with_consumer(OverlapEndAction::Hold, false);
+        lose_instance(&mut machine);
+        let (id, deadline) = exposure.start_overlap(&mut machine);
+        machine.wait_until(deadline);
+        machine.ok(RetryRotation { id });
+        assert_eq!(machine.run(id), [], "the consumer is still awaited: {exposure:?}");
+        machine.ok(ReportInstance { consumer: name("edge"), instance: "b".into(), credentials: Vec::new() });
+        acknowledge_as(&mut machine, &["b"]);
+        machine.run(id);
+        assert!(!machine.version_state(1).is_live(), "{exposure:?}");
+    }
 }

@@ -4,6 +4,7 @@
 //! - It is kept while the target does not accept the new login, and while [a lost instance](crate::feed::lost_instance)
 //!   may use it. That does not make the overlap a timed one, so the policy still decides about a consumer that is awaited.
 //! - It is never kept beyond the overlap's deadline. A revocation ends it at once, also that at the deadline of a leak.
+//! - A lost instance gets one overlap. The one that a retry starts is only for the consumers that are awaited.
 //! - It is not kept if the current version is exposed too, because the replacement of that has to wait for this rotation.
 
 use super::{Rotation, RotationOrder, RotationStage};
@@ -38,7 +39,10 @@ impl State {
 
     /// Whether a lost instance may use the old value, and is awaited even if that value is exposed.
     pub(crate) fn must_await_lost_instance(&self, rotation: &Rotation) -> bool {
-        if self.level() < Level::SIXTH || self.is_current_exposed(&rotation.credential) {
+        if self.level() < Level::SIXTH
+            || rotation.readers.has_overlap_expired
+            || self.is_current_exposed(&rotation.credential)
+        {
             return false;
         }
         self.credentials().get(&rotation.credential).is_some_and(|it| self.has_plain_overlap(it, rotation))

@@ -284,6 +284,9 @@ impl State {
         rotation.progress.cancel_attempt();
         (rotation.is_acknowledged, rotation.used_by) = (false, String::new());
         rotation.completed_stages = completed;
+        if self.level() >= Level::SIXTH && event == RotationEvent::Held {
+            rotation.readers.has_overlap_expired = true;
+        }
         let rolls_back = event == RotationEvent::AbortRequested;
         rotation.progress.retry = if rolls_back {
             rotation.progress.retry.after_cancelling(None)

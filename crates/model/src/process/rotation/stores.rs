@@ -42,6 +42,9 @@ pub struct ReaderGuard {
     /// The time of the last write to the stores whose entry was dropped from the history.
     #[serde(default)]
     pub dropped_write_at: Option<Time>,
+    /// Whether the rotation has stopped at the end of a full overlap, which a retry starts again.
+    #[serde(default)]
+    pub has_overlap_expired: bool,
 }
 
 impl HistoryEntry {
