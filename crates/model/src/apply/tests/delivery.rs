@@ -43,6 +43,11 @@ fn report(instance: &str, problem: &str) -> ReportDelivery {
     }
 }
 
+/// What the Kubernetes operator reports for the consumer `edge` when all is well.
+pub(super) fn binding_confirmation() -> ReportDelivery {
+    ReportDelivery { confirms_overlap: true, ..report("", "") }
+}
+
 fn with_reporting_consumer(mut machine: Machine) -> Machine {
     machine.ok(RaiseLevel { to: Level::NEWEST });
     machine.ok(consumer("edge", true));
@@ -146,7 +151,7 @@ fn a_revocation_and_a_rotation_with_an_overlap_do_not_wait() {
 #[test]
 fn an_overlap_ends_only_after_a_recent_report_of_a_consumer_that_offers_one() {
     let remedies: [fn(&mut Machine, RotationId); 3] = [
-        |it, _| drop(it.ok(ReportDelivery { confirms_overlap: true, ..report("", "") })),
+        |it, _| drop(it.ok(binding_confirmation())),
         // The operator of release 0.5 has taken over.
         |it, _| drop(it.ok(report("", ""))),
         |it, id| drop(it.ok(RetryRotation { id })),
@@ -154,7 +159,7 @@ fn an_overlap_ends_only_after_a_recent_report_of_a_consumer_that_offers_one() {
     // The longer outage passes `overlapMax`.
     for (remedy, minutes) in remedies.into_iter().flat_map(|it| [(it, 2), (it, 120)]) {
         let mut machine = reporting(alternating());
-        machine.ok(ReportDelivery { confirms_overlap: true, ..report("", "") });
+        machine.ok(binding_confirmation());
         let id = machine.trigger();
         machine.run(id);
         machine.deliver("edge");

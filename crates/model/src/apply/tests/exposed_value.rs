@@ -1,10 +1,11 @@
 //! An exposed value is kept for applications that need it, but never beyond the deadline.
 
 use super::{
+    delivery::binding_confirmation,
     evidence::check_of_second_version,
     incident::report,
     key_ring::unknown_replicas::{acknowledge_as, lose_instance},
-    machine::{Machine, consumer, name, revoke, schedule},
+    machine::{Machine, begin, consumer, name, revoke, schedule},
     overlap_watch::{OVERLAP, acknowledge, findings, idle, with_store},
 };
 use crate::{
@@ -265,5 +266,34 @@ fn a_retry_gives_a_lost_instance_no_second_overlap() {
         acknowledge_as(&mut machine, &["b"]);
         machine.run(id);
         assert!(!machine.version_state(1).is_live(), "{exposure:?}");
+    }
+}
+
+#[test]
+fn an_exposed_value_waits_for_the_operator_only_until_the_deadline_or_a_leak() {
+    let endings: [fn(&mut Machine, Time); 4] = [
+        |machine, _| drop(machine.ok(binding_confirmation())),
+        Machine::wait_until,
+        |machine, _| leak(machine, 2),
+        |machine, _| {
+            drop(
+                machine
+                    .ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::KeyCompromise)),
+            )
+        },
+    ];
+    for exposure in EXPOSURES.into_iter().filter(|it| !it.is_leak) {
+        for (index, end_wait) in endings.into_iter().enumerate() {
+            let mut machine = with_consumer(OverlapEndAction::Hold, false);
+            machine.ok(binding_confirmation());
+            let (id, deadline) = exposure.start_overlap(&mut machine);
+            acknowledge(&mut machine, id);
+            machine.wait(Span::seconds(1));
+            machine.ok(begin(Job::Rotation(id), Step::Watch));
+            assert!(machine.rotation(id).delivery_wait_since().is_some(), "{exposure:?}");
+            end_wait(&mut machine, deadline);
+            machine.run(id);
+            assert!(!machine.version_state(1).is_live(), "{exposure:?}, {index}");
+        }
     }
 }

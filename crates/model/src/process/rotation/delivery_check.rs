@@ -8,6 +8,8 @@
 //! From feature level 6 on, an acknowledged overlap makes the same check before each step that could end it. It asks only the
 //! instances that offer this, as the Kubernetes operator does, because an acknowledgement says nothing about what has
 //! happened since they stopped. Any report will do: one that finds a problem has withdrawn its acknowledgement first.
+//! A key ring makes the check before it drops the old key. [An exposed value](super::exposed_value) waits for it only until
+//! its deadline.
 
 use serde::{Deserialize, Serialize};
 
@@ -60,10 +62,7 @@ impl Rotation {
 
     fn may_wait_for_delivery(&self) -> bool {
         if self.stage == RotationStage::Drain {
-            return self.watch.is_active
-                && self.is_acknowledged
-                && !self.is_urgent()
-                && !self.replaces_exposed_value();
+            return (self.is_acknowledged || self.ring.is_some()) && self.cause != RotationCause::Revoked;
         }
         let is_untouched = self.stage == RotationStage::Prepare
             || (self.stage == RotationStage::Install && self.target_change == TargetChange::NotYet);
@@ -124,12 +123,30 @@ impl State {
     /// Begins a check if the rotation needs one before its next step. Returns whether it has to wait.
     pub(in crate::process) fn begin_delivery_check(&mut self, job: Job) -> bool {
         let Job::Rotation(id) = job else { return false };
-        let Some(rotation) = self.rotations().get(&id).filter(|it| it.may_wait_for_delivery()) else {
-            return false;
-        };
+        let Some(rotation) = self.rotations().get(&id) else { return false };
+        let Some(delivery_check) = self.due_delivery_check(rotation) else { return false };
+        self.write_rotation(Rotation { delivery_check, ..rotation.clone() });
+        true
+    }
+
+    /// Begins a check if a key ring needs one before it drops the old key. Returns whether it has to wait.
+    pub(super) fn await_ring_confirmation(&self, rotation: &mut Rotation) -> bool {
+        if rotation.delivery_wait_since().is_none()
+            && let Some(check) = self.due_delivery_check(rotation)
+        {
+            rotation.delivery_check = check;
+        }
+        rotation.delivery_wait_since().is_some()
+    }
+
+    /// The check that the rotation has to begin now, if any.
+    fn due_delivery_check(&self, rotation: &Rotation) -> Option<DeliveryCheck> {
+        if !rotation.may_wait_for_delivery() {
+            return None;
+        }
         let (now, is_overlap) = (self.now(), rotation.stage == RotationStage::Drain);
         let confirmed_since = match rotation.delivery_check {
-            DeliveryCheck::Skipped => return false,
+            DeliveryCheck::Skipped => return None,
             DeliveryCheck::Passed(since) if self.is_check_recent(rotation, since) => since,
             DeliveryCheck::Passed(_) | DeliveryCheck::NotStarted | DeliveryCheck::Waiting { .. } => now,
         };
@@ -140,13 +157,9 @@ impl State {
         if until.is_some_and(|until| until <= now)
             || self.unconfirmed_instances(rotation, confirmed_since).next().is_none()
         {
-            return false;
+            return None;
         }
-        self.write_rotation(Rotation {
-            delivery_check: DeliveryCheck::Waiting { since: now, until },
-            ..rotation.clone()
-        });
-        true
+        Some(DeliveryCheck::Waiting { since: now, until })
     }
 
     fn is_check_recent(&self, rotation: &Rotation, since: Time) -> bool {
@@ -171,6 +184,7 @@ impl State {
                 passed.watch.resumed_at = Some(self.now());
             }
             self.write_rotation(passed);
+            self.check_ring_wait(id);
         } else if rotation.delivery_wait_until().is_some_and(|until| until <= self.now()) {
             self.skip_delivery_check(rotation.clone(), &note!(OldValueExpiring));
         }
@@ -208,7 +222,9 @@ impl State {
         let problem = self.awaited_delivery(&rotation).map(|instance| instance.blocking_reason());
         let note = note!(DeliveryCheckSkipped, reason, problem.unwrap_or_default());
         self.add_history_entry(&mut rotation, note);
+        let id = rotation.id;
         self.write_rotation(Rotation { delivery_check: DeliveryCheck::Skipped, ..rotation });
+        self.check_ring_wait(id);
     }
 
     fn rotations_awaiting_delivery(&self) -> impl Iterator<Item = (&Rotation, Time)> {
@@ -227,10 +243,11 @@ impl State {
         since: Time,
     ) -> impl Iterator<Item = DeliveringInstance<'a>> + use<'a> {
         let (is_overlap, revision) = (rotation.stage == RotationStage::Drain, rotation.published_revision);
+        let has_time = !rotation.replaces_exposed_value() || self.exposed_value_deadline(rotation).is_some();
         let credential = self
             .credentials()
             .get(&rotation.credential)
-            .filter(|it| is_overlap || !it.strategy.has_overlap());
+            .filter(|it| if is_overlap { has_time } else { !it.strategy.has_overlap() });
         let instances = credential.into_iter().flat_map(move |credential| {
             let required = self.consumers().values().filter(|consumer| consumer.required);
             required.flat_map(move |consumer| self.delivering_instances(consumer, credential))

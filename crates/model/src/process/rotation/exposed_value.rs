@@ -3,6 +3,7 @@
 //!
 //! - It is kept while the target does not accept the new login, and while [a lost instance](crate::feed::lost_instance)
 //!   may use it. That does not make the overlap a timed one, so the policy still decides about a consumer that is awaited.
+//! - It is also kept until the Kubernetes operator has made [its last check](super::delivery_check).
 //! - It is never kept beyond the overlap's deadline. A revocation ends it at once, also that at the deadline of a leak.
 //! - A lost instance gets one overlap. The one that a retry starts is only for the consumers that are awaited.
 //! - It is not kept if the current version is exposed too, because the replacement of that has to wait for this rotation.
@@ -65,6 +66,7 @@ impl State {
         let last_failure = rotation.progress.retry.last_failure.as_ref();
         (rotation.stage == RotationStage::Retire && last_failure.is_some_and(|it| it.kept.is_some()))
             || (rotation.stage == RotationStage::Drain && !self.lost_instances_of(rotation).is_empty())
+            || rotation.delivery_wait_since().is_some()
     }
 
     /// Shortens the pause after a test that has kept an exposed value, so that the value ends on time.

@@ -352,8 +352,10 @@ impl State {
         let note = self.add_unknown_replicas(&rotation, self.all_acknowledged_note(&rotation));
         self.add_history_entry(&mut rotation, note);
         (rotation.is_acknowledged, rotation.held_until) = (true, None);
-        if rotation.watch.is_active {
+        if self.level() >= Level::SIXTH {
             rotation.delivery_check = DeliveryCheck::NotStarted;
+        }
+        if rotation.watch.is_active {
             rotation.watch.early_fence = rotation.progress.attempt.as_ref().map(|attempt| attempt.fence);
             rotation.progress.retry = rotation.progress.retry.reset();
         }

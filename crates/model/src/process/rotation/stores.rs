@@ -303,6 +303,7 @@ impl State {
         }
         let has_unawaited_users = self.has_unawaited_users(&rotation);
         self.write_rotation(rotation);
+        self.update_delivery_check(id);
         // The wait for them is over, and the next check of the target may come only after the deadline of a leak.
         if has_unawaited_users {
             self.recheck_rotation_waits(id);

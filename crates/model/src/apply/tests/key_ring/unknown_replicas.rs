@@ -2,11 +2,14 @@
 
 use super::*;
 use crate::{
+    apply::tests::{delivery::binding_confirmation, machine::begin},
     command::{
         AcknowledgeEvents, ConfirmConnections, ConsumerAck, ForgetInstances, RemoveConsumer, ReportInstance,
+        RetryRotation,
     },
     feed::unnamed_streams::UnnamedStreamReport,
     name::NodeId,
+    process::attempt::Job,
 };
 
 const OVERLAP: Span = Span::hours(1);
@@ -169,4 +172,28 @@ fn a_verifier_that_is_lost_after_it_has_dropped_a_revoked_key_is_not_reported() 
     acknowledge_as(&mut machine, &["a", "b"]);
     keep_polling(&mut machine, &["b"]);
     assert!(finding_texts(&machine, &[Kind::RevokedKeyTrusted]).is_empty());
+}
+
+#[test]
+fn an_old_key_or_certificate_ends_only_after_the_operator_has_checked_again() {
+    for role in [Some(KeyRole::Signer), None] {
+        for is_forced in [false, true] {
+            let mut machine = with_consumer(role, TOKENS);
+            machine.ok(binding_confirmation());
+            let id = rotate(&mut machine, &[""]);
+            machine.wait(LIFETIME);
+            if role.is_none() {
+                machine.ok(begin(Job::Rotation(id), Step::Watch));
+            }
+            machine.wait(OVERLAP);
+            assert_eq!(machine.run(id), [], "{role:?}");
+            assert!(machine.rotation(id).delivery_wait_since().is_some(), "{role:?}");
+            if is_forced {
+                machine.ok(RetryRotation { id });
+            } else {
+                machine.ok(binding_confirmation());
+            }
+            assert!(machine.run(id).contains(&Step::Retire), "{role:?}, {is_forced}");
+        }
+    }
 }

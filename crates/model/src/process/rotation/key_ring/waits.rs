@@ -39,7 +39,11 @@ impl State {
         let until =
             wait.until.filter(|until| *until > self.now()).max(self.unknown_replica_deadline(&rotation));
         rotation.ring.get_or_insert_default().wait_until = until;
-        if wait.is_acknowledged && until.is_none() {
+        let is_complete = wait.is_acknowledged && until.is_none();
+        let is_unconfirmed = is_complete
+            && rotation.stage == RotationStage::Drain
+            && self.await_ring_confirmation(&mut rotation);
+        if is_complete && !is_unconfirmed {
             self.finish_ring_wait(rotation, wait.note);
         } else if self.rotations().get(&id) != Some(&rotation) {
             self.write_rotation(rotation);
