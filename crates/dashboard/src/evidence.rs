@@ -281,12 +281,9 @@ fn evidence_rows(evidence: &EvidenceReport) -> Vec<EvidenceRow> {
 fn add_activity_rows(evidence: &EvidenceReport, add: &mut impl FnMut(&'static str, u64, [&str; 4])) {
     for rotation in &evidence.rotations {
         let failure = rotation.failure.as_ref().map(|failure| format!(": {failure}")).unwrap_or_default();
-        let detail = format!("of {}, {}{failure}", rotation.credential, rotation.cause);
-        add(
-            "Rotations",
-            rotation.started.0,
-            ["", &format!("rotation/{}", rotation.id), &rotation.stage, &detail],
-        );
+        let detail = format!("of {}, {}{failure}", rotation.credential, rotation.describe_cause());
+        let stage = if rotation.ended_by_restore { rotation.describe_stage() } else { &rotation.stage };
+        add("Rotations", rotation.started.0, ["", &format!("rotation/{}", rotation.id), stage, &detail]);
     }
     for revocation in &evidence.revocations {
         let status = if revocation.acked { "acknowledged" } else { "not acknowledged by all" };

@@ -185,6 +185,7 @@ fn to_summary(state: &State, rotation: &Rotation) -> v1::Rotation {
             .map(|failure| failure.message.describe())
             .unwrap_or_default(),
         by_hand: document::rotation::describe_manual_step(state, rotation).unwrap_or_default(),
+        history: document::rotation::history_to_wire(rotation),
         started_ms: rotation.started.0,
         ended_ms: rotation.ended.map_or(0, |at| at.0),
         ..v1::Rotation::default()
@@ -202,7 +203,7 @@ pub(super) fn render_rotation_table(
                 td { (link(&format!("{PATH}/{}", rotation.id), &rotation.id)) }
                 @if has_credential_column { td { (resource_link(Kind::Credential, &rotation.credential)) } }
                 td { (stage_badge(rotation)) @if rotation.ended_ms == 0 && !rotation.failure.is_empty() { " " small { (render_message(&rotation.failure)) } } }
-                td { (describe_cause(&rotation.cause)) }
+                td { (describe_cause(document::Rotation::from(rotation).describe_cause())) }
                 td { (render_time(rotation.started_ms, request.now)) }
                 td { (render_time(rotation.ended_ms, request.now)) }
             }
@@ -234,7 +235,8 @@ fn stage_badge(rotation: &v1::Rotation) -> Html {
     };
     let awaits_person =
         !rotation.by_hand.is_empty() && matches!(rotation.stage.as_str(), "drain" | "distribute");
-    badge(tone, if awaits_person { "waiting for a person" } else { wording::stage(&rotation.stage) })
+    let shown = document::Rotation::from(rotation);
+    badge(tone, if awaits_person { "waiting for a person" } else { shown.describe_stage() })
 }
 
 pub(super) async fn detail_page(request: PageRequest, Path(id): Path<String>) -> PageResult {
@@ -291,7 +293,9 @@ fn render_details(request: &PageRequest, state: &State, rotation: &Rotation) -> 
                 @match &rotation.cause {
                     RotationCause::Due { schedule, .. } => { "due by schedule " (resource_link(Kind::Schedule, schedule.as_str())) },
                     RotationCause::Triggered { schedule } => { "on request, ahead of schedule " (resource_link(Kind::Schedule, schedule.as_str())) },
-                    RotationCause::Revoked => { "by a " a href="/ui/revocations" { "revocation" } },
+                    RotationCause::Revoked => {
+                        @if rotation.is_started_by_restore { "by a restore" } @else { "by a " a href="/ui/revocations" { "revocation" } }
+                    },
                     RotationCause::Departure => "because a person who knows the secret has left",
                     RotationCause::Leak => "because the secret has leaked",
                 }

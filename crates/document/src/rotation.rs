@@ -21,6 +21,7 @@ use crate::{
     names::{names, string_enum},
     or_zero,
     rotation_wait::{StateFacts, decide_waits},
+    wording,
 };
 use api::v1;
 
@@ -31,6 +32,12 @@ document! {
         credential: String,
         #[schemars(extend("enum" = names!(CauseKind)))]
         cause: String,
+        /// Whether a restore has started it. The cause `revoked` then does not imply a revocation
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        started_by_restore: bool = (is_started_by_restore),
+        /// Whether a restore has ended it. The stage `aborted` then does not imply a rollback
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        ended_by_restore: bool = (is_ended_by_restore),
         schedule: Option<String>,
         from_version: Option<u32>,
         to_version: u32,
@@ -110,6 +117,18 @@ document! {
 }
 
 impl Rotation {
+    /// Describes the stage in plain words.
+    #[must_use]
+    pub fn describe_stage(&self) -> &str {
+        if self.ended_by_restore { "ended by a restore" } else { wording::stage(&self.stage) }
+    }
+
+    /// Returns the cause, or `restore` if a restore has started the rotation.
+    #[must_use]
+    pub fn describe_cause(&self) -> &str {
+        if self.started_by_restore { "restore" } else { &self.cause }
+    }
+
     /// Describes the phase of a key rotation, such as `phase 1 of 3: verifiers accept the new key`.
     #[must_use]
     pub fn describe_phase(&self) -> Option<String> {
@@ -121,6 +140,14 @@ impl Rotation {
         };
         Some(format!("phase {phase} of 3: {activity}"))
     }
+}
+
+fn is_started_by_restore(wire: &v1::Rotation) -> bool {
+    wire.history.first().is_some_and(|passage| passage.code == NoteCode::StartedByRestore.as_str())
+}
+
+fn is_ended_by_restore(wire: &v1::Rotation) -> bool {
+    wire.history.last().is_some_and(|passage| has_code(passage, NoteCode::EndedByRestore))
 }
 
 fn waits(wire: &v1::Rotation) -> Vec<RotationWait> {
@@ -222,6 +249,19 @@ pub fn has_unseen_clients(rotation: &v1::Rotation) -> bool {
     rotation.has_unseen_clients || rotation.history.iter().any(says_so)
 }
 
+/// Converts the history. If a restore has started the rotation, the first entry says so.
+#[must_use]
+pub fn history_to_wire(rotation: &rotation::Rotation) -> Vec<v1::Passage> {
+    let start = rotation.is_started_by_restore.then(|| v1::Passage {
+        at_ms: rotation.started.0,
+        stage: RotationStage::Prepare.as_str().to_owned(),
+        note: Note::Coded(NoteCode::StartedByRestore, Vec::new()).describe(),
+        code: NoteCode::StartedByRestore.as_str().to_owned(),
+        result: String::new(),
+    });
+    start.into_iter().chain(rotation.history.iter().map(v1::Passage::from_row)).collect()
+}
+
 /// The kind of a cause, its schedule, and the time at which it was due.
 fn cause_to_wire(cause: &RotationCause) -> (&'static str, String, u64) {
     match cause {
@@ -260,7 +300,7 @@ fn to_wire_without_waits(
         drain_until_ms: or_zero(rotation.drain_until),
         started_ms: rotation.started.0,
         ended_ms: or_zero(rotation.ended),
-        history: rotation.history.iter().map(v1::Passage::from_row).collect(),
+        history: history_to_wire(rotation),
         waiting_for: awaited_consumers(state, rotation).map(|consumer| consumer.name.to_string()).collect(),
         waiting_for_instances: awaited_instances(state, rotation),
         deferred_until_ms: or_zero(rotation.deferred_until),
@@ -392,6 +432,26 @@ fn awaited_instances(state: &State, rotation: &rotation::Rotation) -> Vec<String
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_work_of_a_restore_reads_as_neither_a_revocation_nor_a_rollback() {
+        let coded = |code: NoteCode| v1::Passage { code: code.as_str().into(), ..Default::default() };
+        for (history, expected) in [
+            (vec![coded(NoteCode::AbortRequested)], ("revoked", "rolled back")),
+            (vec![coded(NoteCode::StartedByRestore)], ("restore", "rolled back")),
+            (vec![coded(NoteCode::EndedByRestore)], ("revoked", "ended by a restore")),
+        ] {
+            let wire = v1::Rotation {
+                cause: "revoked".into(),
+                stage: "aborted".into(),
+                history,
+                ..Default::default()
+            };
+            let rotation = Rotation::from(&wire);
+            assert_eq!((rotation.describe_cause(), rotation.describe_stage()), expected);
+            assert_eq!((rotation.cause.as_str(), rotation.stage.as_str()), ("revoked", "aborted"));
+        }
+    }
 
     #[test]
     fn the_text_of_a_history_entry_counts_only_without_a_code() {

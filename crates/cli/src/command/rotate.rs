@@ -466,6 +466,9 @@ fn describe_outcome(rotation: &v1::Rotation, credential: &v1::Credential) -> (St
             ExitKind::Attention,
         ),
         "publish" => (describe_partial_publication(rotation), ExitKind::Attention),
+        "aborted" if Rotation::from(rotation).ended_by_restore => {
+            (format!("The rotation of `{name}` was ended by a restore; {details}."), ExitKind::Failed)
+        }
         "aborted" => (format!("The rotation of `{name}` was aborted; {details}."), ExitKind::Failed),
         _ if !rotation.by_hand.is_empty() => {
             (format!("The rotation of `{name}` is waiting for {}.", rotation.by_hand), ExitKind::Attention)

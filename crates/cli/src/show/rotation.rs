@@ -3,7 +3,7 @@
 use std::io;
 
 use api::v1;
-use document::{Rotation, RotationWait, WaitCode, wording};
+use document::{Rotation, RotationWait, WaitCode};
 use model::time::Time;
 
 use super::evidence::render_tests;
@@ -28,7 +28,7 @@ impl TableRow for Rotation {
             self.credential.clone().into(),
             versions_text(self).into(),
             TableCell::with_tone(stage_text(self), stage_tone(self)),
-            self.cause.clone().into(),
+            self.describe_cause().to_owned().into(),
             time_format::format_with_relative(self.started.0, now).into(),
             self.failed_attempts.to_string().into(),
             list_waits(self, |_| false).into(),
@@ -113,7 +113,7 @@ fn describe_wait(wait: &RotationWait) -> String {
 }
 
 fn stage_text(rotation: &Rotation) -> String {
-    let stage = wording::stage(&rotation.stage);
+    let stage = rotation.describe_stage();
     match rotation.phase {
         Some(phase) => format!("{stage} (phase {phase} of 3)"),
         None => stage.to_owned(),

@@ -7,6 +7,7 @@ use model::{
     State,
     finding::{Kind, count_of},
     name::{RotationId, TargetName},
+    note::NoteCode,
     process::{
         attempt::{FailureClass, Job},
         rotation::{Rotation, RotationStage},
@@ -85,7 +86,9 @@ pub(super) fn collect_causes(
         selector.is_empty() || matching_identity(state, selector, &rotation.credential).is_some()
     }) {
         activity.settled += usize::from(rotation.stage == RotationStage::Settled);
-        activity.aborted += usize::from(rotation.stage == RotationStage::Aborted);
+        let is_rolled_back = rotation.stage == RotationStage::Aborted
+            && !rotation.history.last().is_some_and(|last| last.note.has_code(NoteCode::EndedByRestore));
+        activity.aborted += usize::from(is_rolled_back);
     }
     let titled = causes.into_values().map(|(problem, cause)| {
         let status = match (cause.kind() == Kind::RotationQuarantined, cause.total) {

@@ -134,6 +134,7 @@ note_codes! {
         it now",
     DeferralOverridden "asked to go on despite its window or a freeze",
     CandidateDiscarded "the candidate is older than the restore and may have been revoked, so another is prepared",
+    StartedByRestore "started by a restore",
     EndedByRestore "ended by a restore: the ledger tells what has become of it",
     SuccessorLost "a restore has lost the successor of version {number}, which applications may still use. A retry ends \
         that version before it creates a new one, so be ready to restart them. Until then, none can start",

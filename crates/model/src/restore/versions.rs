@@ -214,7 +214,8 @@ impl State {
         let policy = self.rotation_policy_of(credential);
         let id = self.start_rotation(credential, RotationCause::Revoked, order, policy);
         if let Some(rotation) = self.rotations().get(&id).cloned() {
-            self.write_restored_rotation(Rotation { retiring, ..rotation });
+            let is_started_by_restore = self.level() >= Level::SIXTH;
+            self.write_restored_rotation(Rotation { retiring, is_started_by_restore, ..rotation });
         }
         Some(id)
     }

@@ -102,6 +102,7 @@ fn an_overlap_that_began_after_the_backup_begins_again() {
 
         let id = machine.credential().rotation.unwrap();
         assert_eq!(machine.rotation(id).replaces_exposed_value(), has_left);
+        assert!(machine.rotation(id).is_started_by_restore);
         assert_eq!(machine.run(id), [Step::Publish]);
         assert_eq!(
             (machine.stage(id), machine.version_state(1)),

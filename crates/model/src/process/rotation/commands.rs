@@ -202,6 +202,7 @@ impl State {
             publishes_to: Vec::new(),
             is_rollback_forced: false,
             is_replacement_due: false,
+            is_started_by_restore: false,
         };
         // Without a current version, there is nothing to drain or retire.
         if rotation.retiring.is_empty() && order == RotationOrder::OverlapFirst {

@@ -177,6 +177,9 @@ pub struct Rotation {
     /// Whether a value was exposed or a certificate became outdated during the abort, so that another rotation has to follow.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub is_replacement_due: bool,
+    /// Whether a restore has started the rotation. Its cause can then be `Revoked` although no revocation exists.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub is_started_by_restore: bool,
 }
 
 impl Row for Rotation {

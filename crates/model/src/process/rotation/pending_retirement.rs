@@ -92,6 +92,7 @@ impl State {
             publishes_to: Vec::new(),
             is_rollback_forced: false,
             is_replacement_due: false,
+            is_started_by_restore: false,
             ..rotation.clone()
         };
         let provisional = self.versions_pending_retirement(rotation).flat_map(Version::provisional_places);

@@ -4,6 +4,7 @@
 use super::{CompletedStages, Rotation, RotationCause, RotationOrder, RotationStage};
 use crate::{
     State,
+    level::Level,
     name::{CredentialName, RotationId},
     note::{NoteCode, note},
     process::{JobProcess as _, attempt::Job},
@@ -28,7 +29,9 @@ impl State {
         };
         let policy = self.rotation_policy_of(name);
         let id = self.start_rotation(name, cause, RotationOrder::RevokeFirst, policy);
+        let is_started_by_restore = self.level() >= Level::SIXTH;
         self.rotation.rotations.update(&id, |rotation| {
+            rotation.is_started_by_restore = is_started_by_restore;
             let unneeded: &[RotationStage] =
                 if revoked.is_empty() { &[Retire, Sever, ProveRefused] } else { &[] };
             let skipped = [Prepare, Install, Distribute, Verify].into_iter().chain(unneeded.iter().copied());
