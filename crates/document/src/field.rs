@@ -35,6 +35,11 @@ pub trait IntoWire<W> {
 /// Reads the secret behind a reference.
 pub type ReadSecret<'a, E> = &'a dyn Fn(&SecretRef) -> Result<SecretString, E>;
 
+/// The initial value of a field that the message does not have.
+pub(crate) const fn set_by_caller<W, T>(_: &W) -> Option<T> {
+    None
+}
+
 macro_rules! document {
     ($(#[$meta:meta])* struct $name:ident shows $wire:ty {
         $($(#[$attribute:meta])* $field:ident: $type:ty $(= $from:tt)?,)*

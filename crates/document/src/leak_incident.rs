@@ -2,7 +2,11 @@
 
 use model::{State, features::leaks::incident};
 
-use crate::{FromRow, Timestamp, field::document, or_zero};
+use crate::{
+    FromRow, Timestamp,
+    field::{document, set_by_caller},
+    or_zero,
+};
 use api::v1;
 
 document! {
@@ -65,6 +69,9 @@ document! {
         /// Whether nothing is left but the delay that the target needs before its refusal is final
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         refused_so_far: bool,
+        /// The access that the value may still give although the target refuses it, such as a ticket or a cached login
+        #[serde(skip_serializing_if = "Option::is_none")]
+        remaining_access: Option<&'static str> = (set_by_caller),
         /// Oldest first
         escalations: Vec<LeakEscalation>,
     }
@@ -78,6 +85,14 @@ document! {
         actor: String,
         reason: String,
         at: Option<Timestamp> = at_ms,
+    }
+}
+
+impl Leak {
+    /// Returns the name of the target, if the secret has one that refuses it.
+    #[must_use]
+    pub fn refusing_target(&self) -> Option<&str> {
+        (self.refused_at.is_some() && !self.secret.target.is_empty()).then_some(self.secret.target.as_str())
     }
 }
 

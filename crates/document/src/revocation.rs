@@ -26,7 +26,7 @@ use crate::{
     FieldError, FromRequest, FromRow, TestResult, Timestamp, code_name,
     credential::AtPlace,
     evidence,
-    field::document,
+    field::{document, set_by_caller},
     field_error::parse_all,
     names::{names, string_enum},
     or_zero, parse,
@@ -117,6 +117,9 @@ document! {
         /// For a key: the verifiers that have not confirmed that they dropped it
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         trusted_by: Vec<String>,
+        /// The access that the value may still give although the target refuses it, such as a ticket or a cached login
+        #[serde(skip_serializing_if = "Option::is_none")]
+        remaining_access: Option<&'static str> = (set_by_caller),
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         tests: Vec<TestResult>,
     }
@@ -165,6 +168,13 @@ fn excepted_places(wire: &v1::Evidence) -> Vec<String> {
 }
 
 impl Evidence {
+    /// Returns the name of the credential, if the subject is a version that was ended at the target.
+    #[must_use]
+    pub fn ended_credential(&self) -> Option<&str> {
+        let (credential, _) = self.subject.split_once('@')?;
+        self.ended.then_some(credential)
+    }
+
     /// Returns what an operator must do now that a gate's listener refuses its fixed password.
     #[must_use]
     pub fn next_step(&self) -> Option<&str> {

@@ -27,7 +27,7 @@ use node::{auth::permission::Action, service::context::ServiceContext};
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::json;
 
-use crate::{problem::ProblemResponse, response::json_response};
+use crate::{problem::ProblemResponse, remaining_access, response::json_response};
 
 pub(crate) const REPORTS_PATH: &str = "/v1/leak-reports";
 // GitHub and GitLab send no bearer token. Their paths are outside `/v1/`, because there the body would be discarded.
@@ -105,8 +105,10 @@ async fn receive_report(
     let checked = lookup.check(REASON.to_owned(), read).await?;
     let leaks = lookup.report(&checked, "").await?;
     let warnings: Vec<_> = checked.warnings.iter().cloned().chain(checked.unreported(&leaks)).collect();
+    let mut leaks: Vec<_> = leaks.iter().map(Leak::from).collect();
+    remaining_access::add_to_leaks(&endpoints.context, &mut leaks);
     let result = json!({
-        "leaks": leaks.iter().map(Leak::from).collect::<Vec<_>>(),
+        "leaks": leaks,
         "complete": warnings.is_empty(),
         "warnings": warnings,
         "scoped": checked.is_scoped,

@@ -11,6 +11,7 @@ mod openapi;
 mod operation;
 mod operations;
 pub mod problem;
+mod remaining_access;
 pub mod response;
 pub mod scim;
 mod sign_in;

@@ -22,7 +22,7 @@ use serde::{
 use serde_json::{Map, Value};
 use tonic::{Request, Status, metadata::MetadataMap};
 
-use crate::{problem::ProblemResponse, response::document_response};
+use crate::{problem::ProblemResponse, remaining_access, response::document_response};
 
 pub(super) type OperationHandler =
     Arc<dyn Fn(Arc<ServiceContext>, RawRequest) -> BoxFuture<'static, Response> + Send + Sync>;
@@ -64,10 +64,13 @@ impl HttpOperation {
                 raw,
                 Box::new(move |read| {
                     let request = read.into_service_request::<Input, Message>()?;
-                    let reply = call(admin::AdminHandler::new(context), request);
-                    Ok(Box::pin(
-                        async move { Ok(document_response(&to_document(reply.await?.into_inner()))) },
-                    ))
+                    let reply = call(admin::AdminHandler::new(Arc::clone(&context)), request);
+                    Ok(Box::pin(async move {
+                        let reply = reply.await?.into_inner();
+                        let mut document = to_document(reply);
+                        remaining_access::add_to_document(&context, &mut document);
+                        Ok(document_response(&document))
+                    }))
                 }),
             )
         };

@@ -5,6 +5,7 @@ use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
 use harness::{Cluster, eventually};
 use revolve_client::v1;
+use secrecy::ExposeSecret as _;
 
 use harness::stage::{WITHIN, describe_rotation, identity, no_overlap, schedule};
 
@@ -98,6 +99,19 @@ if grep -q in-use && [ -e keys/by-hand ]; then echo '{"answer":"live"}'; else ec
     assert!(cluster.cli(revoke.split(' ')).status.success());
     eventually("the adopted value to be deleted", WITHIN, async || !key("by-hand").exists()).await;
     assert!(key("later").exists());
+
+    let token = cluster.admin_token();
+    eventually("JSON to name the access that may remain", WITHIN, async || {
+        let from_cli = harness::siem::cli_json(&cluster, &["revocation", "status", "rev-1"]);
+        let (_, body) =
+            harness::http::get(&cluster, 1, "/v1/revocations/rev-1", Some(token.expose_secret())).await;
+        let from_http: serde_json::Value = serde_json::from_str(&body).unwrap();
+        [from_cli, from_http].iter().all(|status| {
+            let access = status["evidence"][0]["remainingAccess"].as_str();
+            access.is_some_and(|access| access.contains("cached login"))
+        })
+    })
+    .await;
 }
 
 fn install(programs: &Path) {

@@ -52,7 +52,8 @@ pub async fn run(app: &App, verb: LeakCommand) -> CommandResult {
         LeakCommand::Get { id } => {
             check_leak_id(&id)?;
             let client = app.client()?;
-            let leak = fetch_leak(&client, id).await?;
+            let mut leak = fetch_leak(&client, id).await?;
+            remaining_access::add_to_leaks(&app.output, &client, std::slice::from_mut(&mut leak)).await;
             app.output.print_view(&leak)?;
             note_surviving_sessions(&app.output, &client, &[leak]).await;
             Ok(ExitKind::Done)
@@ -87,8 +88,9 @@ async fn list(app: &App, limit: u32) -> CommandResult {
         let page = client.list_leaks(request.clone()).await?;
         request.limit = request.limit.saturating_sub(page.leaks.len().try_into().unwrap_or(u32::MAX));
         request.page_token = page.next_page_token;
-        leaks.extend(page.leaks.into_iter().map(LeakView));
+        leaks.extend(page.leaks.into_iter().map(LeakView::from));
         if request.limit == 0 || request.page_token.is_empty() {
+            remaining_access::add_to_leaks(&app.output, &client, &mut leaks).await;
             app.output.print_list(&leaks)?;
             super::note_if_truncated(app, &request.page_token);
             return Ok(ExitKind::Done);
@@ -119,6 +121,6 @@ fn check_leak_id(id: &str) -> Result<(), CommandError> {
 
 async fn fetch_leak(client: &Client, id: String) -> Result<LeakView, CommandError> {
     let leak = client.get_leak(GetLeakRequest { id }).await?.leak;
-    leak.map(LeakView)
+    leak.map(LeakView::from)
         .ok_or_else(|| CommandError::failed("the response has no leak", "check the server's log"))
 }

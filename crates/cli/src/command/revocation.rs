@@ -117,7 +117,7 @@ pub async fn run(app: &App, verb: RevocationCommand) -> CommandResult {
         RevocationCommand::Status { id } => {
             let client = app.client()?;
             let response = client.get_revocation(GetRevocationRequest { id }).await?;
-            print_status(app, &client, &(&response).into()).await
+            print_status(app, &client, &mut (&response).into()).await
         }
         RevocationCommand::List { limit } => {
             let response = app
@@ -271,8 +271,8 @@ async fn wait_and_print_status(
     condition: WaitCondition,
     timeout: Span,
 ) -> CommandResult {
-    let status = wait_for_condition(app, client, id, condition, timeout).await?;
-    print_status(app, client, &status).await?;
+    let mut status = wait_for_condition(app, client, id, condition, timeout).await?;
+    print_status(app, client, &mut status).await?;
     if matches!(condition, WaitCondition::Refused) && !status.is_refused() {
         app.output.print_note(
             "the revocation has ended without proof that every endpoint refuses the login; see above",
@@ -383,8 +383,9 @@ pub async fn note_partial_publications(
     Ok(has_any)
 }
 
-async fn print_status(app: &App, client: &Client, status: &RevocationStatus) -> CommandResult {
-    app.output.print_view(status)?;
+async fn print_status(app: &App, client: &Client, status: &mut RevocationStatus) -> CommandResult {
+    remaining_access::add_to_status(&app.output, client, status).await;
+    app.output.print_view(&*status)?;
     remaining_access::note_at_all_targets(&app.output, client, status).await;
     note_partial_publications(app, client, status).await?;
     Ok(if status.revocation.acked && status.is_carried_out() { ExitKind::Done } else { ExitKind::Attention })

@@ -87,7 +87,8 @@ pub async fn run(app: &App, args: RevokeArgs) -> CommandResult {
     if let Some(rotation) = wait_for_replacement(app, &client, credential, &status, short_timeout).await? {
         follow_rotation(app, &client, &rotation, status.revocation.at.0, timeout).await?;
     }
-    let status = wait_for_acknowledgements(app, &client, &id, short_timeout).await?;
+    let mut status = wait_for_acknowledgements(app, &client, &id, short_timeout).await?;
+    remaining_access::add_to_status(&app.output, &client, &mut status).await;
     let after = query::fetch_credential(&client, credential).await?;
     let (mut sentence, exit) = describe_outcome(&name, &status, &before, &after);
     if let Some(step) = status.evidence.iter().find_map(|evidence| evidence.next_step()) {

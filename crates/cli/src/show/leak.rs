@@ -28,7 +28,14 @@ struct LocationFields {
     unlisted_count: usize,
 }
 
-pub struct LeakView(pub v1::Leak);
+/// An incident, and the access that its value may still give.
+pub struct LeakView(pub v1::Leak, pub Option<&'static str>);
+
+impl From<v1::Leak> for LeakView {
+    fn from(leak: v1::Leak) -> Self {
+        Self(leak, None)
+    }
+}
 
 impl MatchView {
     pub fn may_work(&self) -> bool {
@@ -101,7 +108,7 @@ impl LeakView {
 
 impl Serialize for LeakView {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        Leak::from(&self.0).serialize(serializer)
+        Leak { remaining_access: self.1, ..Leak::from(&self.0) }.serialize(serializer)
     }
 }
 

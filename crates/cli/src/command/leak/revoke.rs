@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     app::{self, App},
-    command::non_empty,
+    command::{non_empty, revocation::remaining_access},
     confirm::confirm_on_terminal,
     exit::{CommandError, CommandResult},
     output::{Output, TextView as _},
@@ -129,7 +129,8 @@ impl RevokeLeaksArgs {
             reason: self.reason.clone().unwrap_or_default(),
             ..Default::default()
         };
-        let mut leaks = Vec::from_iter(client.report_leaks(request).await?.leaks.into_iter().map(LeakView));
+        let mut leaks =
+            Vec::from_iter(client.report_leaks(request).await?.leaks.into_iter().map(LeakView::from));
         Ok(lookup.exit_kind(self.follow_and_print(output, client, &mut leaks, &lookup).await?))
     }
 
@@ -142,6 +143,7 @@ impl RevokeLeaksArgs {
         lookup: &LeakLookup,
     ) -> Result<bool, CommandError> {
         let followed = if self.no_wait { Ok(()) } else { follow(output, client, leaks, self.timeout).await };
+        remaining_access::add_to_leaks(output, client, leaks).await;
         let timelines: String = leaks.iter().map(|leak| leak.render_text(output)).collect();
         print_result(output, &LeakResponse { leaks, lookup }, &(lookup.render_unmanaged() + &timelines))?;
         followed?;
@@ -224,7 +226,7 @@ impl RevokeLeaksArgs {
         // Several values can belong to one leak. Sorting by length first puts `leak-9` before `leak-10`.
         leaks.sort_by_cached_key(|leak| (leak.id.len(), leak.id.clone()));
         leaks.dedup_by(|a, b| a.id == b.id);
-        Ok(leaks.into_iter().map(LeakView).collect())
+        Ok(leaks.into_iter().map(LeakView::from).collect())
     }
 }
 

@@ -1,13 +1,15 @@
 //! Names the access that a revoked value may still give, although the target refuses the test login.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::v1::resource::Kind as Message;
-use document::{RevocationStatus, kind::Kind};
+use document::{Evidence, Leak, RevocationStatus, kind::Kind};
 use provider_sdk::target::{TargetKind, UNKNOWN_REMAINING_ACCESS, find_target_kind};
 use revolve_client::Client;
 
-use crate::{command::readers::fetch_target, output::Output, query};
+use crate::{
+    command::readers::fetch_target, exit::CommandError, output::Output, query, show::leak::LeakView,
+};
 
 /// Prints the note for a target at which a value was revoked.
 pub async fn note_at_target(output: &Output, client: &Client, target: &str) {
@@ -25,29 +27,80 @@ pub async fn note_after_leak(output: &Output, client: &Client, target: &str) {
 
 /// Prints the note for each target at which the revocation has ended a version. A failure is only reported.
 pub async fn note_at_all_targets(output: &Output, client: &Client, status: &RevocationStatus) {
-    let ended = status.evidence.iter().filter(|evidence| evidence.ended);
-    let versions = ended.filter_map(|evidence| evidence.subject.split_once('@'));
-    let names: BTreeSet<&str> = versions.map(|(credential, _)| credential).collect();
-    if names.is_empty() {
-        return;
-    }
-    let resources = match query::fetch_all_resources(client, Kind::Credential).await {
-        Ok(resources) => resources,
+    let targets: BTreeSet<String> = match fetch_targets(client, status).await {
+        Ok(targets) => targets.into_values().collect(),
         Err(error) => {
             return output.print_note(&format!("warning: failed to check which access may remain: {error}"));
         }
     };
-    let mut targets = BTreeSet::new();
-    for resource in resources {
-        if let Some(Message::Credential(credential)) = resource.kind
-            && names.contains(credential.name.as_str())
-        {
-            targets.insert(credential.target);
-        }
-    }
     for target in targets {
         note_at_target(output, client, &target).await;
     }
+}
+
+/// Sets `remainingAccess` of each ended version, if the output is for a script.
+pub async fn add_to_status(output: &Output, client: &Client, status: &mut RevocationStatus) {
+    if !output.is_machine_readable() {
+        return;
+    }
+    // A target that cannot be read counts as unknown.
+    let targets = fetch_targets(client, status).await.unwrap_or_default();
+    let mut known = AccessByTarget::new();
+    for evidence in &mut status.evidence {
+        let Some(credential) = evidence.ended_credential() else { continue };
+        evidence.remaining_access = match targets.get(credential) {
+            Some(target) => fetch_access(client, target, &mut known).await,
+            None => Some(UNKNOWN_REMAINING_ACCESS),
+        };
+    }
+}
+
+/// Sets `remainingAccess` of each refused value, if the output is for a script.
+pub async fn add_to_leaks(output: &Output, client: &Client, leaks: &mut [LeakView]) {
+    if !output.is_machine_readable() {
+        return;
+    }
+    let mut known = AccessByTarget::new();
+    for leak in leaks {
+        let document = Leak::from(&leak.0);
+        if let Some(target) = document.refusing_target() {
+            leak.1 = fetch_access(client, target, &mut known).await;
+        }
+    }
+}
+
+type AccessByTarget = BTreeMap<String, Option<&'static str>>;
+
+async fn fetch_access(client: &Client, target: &str, known: &mut AccessByTarget) -> Option<&'static str> {
+    if let Some(access) = known.get(target) {
+        return *access;
+    }
+    let access = match fetch_kind(client, target).await {
+        Some(kind) => kind.remaining_access(),
+        None => Some(UNKNOWN_REMAINING_ACCESS),
+    };
+    known.insert(target.to_owned(), access);
+    access
+}
+
+/// Returns the target of each credential of which the revocation has ended a version.
+async fn fetch_targets(
+    client: &Client,
+    status: &RevocationStatus,
+) -> Result<BTreeMap<String, String>, CommandError> {
+    let names: BTreeSet<&str> = status.evidence.iter().filter_map(Evidence::ended_credential).collect();
+    let mut targets = BTreeMap::new();
+    if names.is_empty() {
+        return Ok(targets);
+    }
+    for resource in query::fetch_all_resources(client, Kind::Credential).await? {
+        if let Some(Message::Credential(credential)) = resource.kind
+            && names.contains(credential.name.as_str())
+        {
+            targets.insert(credential.name, credential.target);
+        }
+    }
+    Ok(targets)
 }
 
 /// Returns `None` if the token may not read the target, or if this build does not have its kind.
