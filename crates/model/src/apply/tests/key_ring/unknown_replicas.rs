@@ -2,14 +2,13 @@
 
 use super::*;
 use crate::{
-    apply::tests::{delivery::binding_confirmation, machine::begin},
+    apply::tests::delivery::binding_confirmation,
     command::{
         AcknowledgeEvents, ConfirmConnections, ConsumerAck, ForgetInstances, RemoveConsumer, ReportInstance,
         RetryRotation,
     },
     feed::unnamed_streams::UnnamedStreamReport,
     name::NodeId,
-    process::attempt::Job,
 };
 
 const OVERLAP: Span = Span::hours(1);
