@@ -400,3 +400,27 @@ fn a_second_departure_during_an_abort_is_followed_by_a_rotation_unless_a_pause_p
         assert_eq!([is_promised, machine.credential().rotation.is_some()], [!is_paused; 2]);
     }
 }
+
+#[test]
+fn an_aborted_replacement_is_repeated_after_a_pause_until_the_value_has_ended() {
+    for level in [Level::FIFTH, Level::SIXTH] {
+        let mut machine = Machine::with_credential(single());
+        machine.ok(RaiseLevel { to: level });
+        read(&mut machine, 1);
+        leave(&mut machine, "ada");
+        for _ in 0..2 {
+            let Some(id) = machine.credential().rotation else { break };
+            assert!(machine.rotation(id).replaces_exposed_value());
+            machine.perform(id, &[Step::Prepare, Step::Install]);
+            machine.ok(AbortRotation { id, reason: "errors".into() });
+            machine.run(id);
+            machine.wait(Span::minutes(59));
+            assert_eq!(machine.credential().rotation, None, "{level:?}");
+            machine.wait(Span::minutes(1));
+        }
+        if let Some(id) = machine.credential().rotation {
+            machine.run(id);
+        }
+        assert_eq!(machine.version_state(1).is_live(), level == Level::FIFTH);
+    }
+}

@@ -278,6 +278,9 @@ impl State {
             hooks::announce(self, CoreEvent::NextRotationAllowed(&credential));
             self.reissue_if_outdated(&credential);
         }
+        if stage == RotationStage::Aborted {
+            self.advance_run_if_exposed(&credential);
+        }
         self.check_issuer_wait(self.issuer_of(&credential));
     }
 

@@ -74,7 +74,7 @@ impl State {
     }
 
     /// Lets another rotation follow an abort that is under way, because that keeps an exposed value or an outdated
-    /// certificate. A person who aborts later has decided against the replacement.
+    /// certificate. After a later abort, [`Self::advance_run_if_exposed`] applies instead.
     pub(crate) fn replace_after_abort(&mut self, credential: &CredentialName) {
         if self.level() >= Level::SIXTH
             && let Some(rotation) = self.open_rotation_of(credential).filter(|it| it.is_aborting())

@@ -23,6 +23,8 @@ use crate::{
 
 /// A schedule that cannot start within this time is checked again after it.
 const DEFERRAL_MAX: Span = Span::days(400);
+/// The shortest time between an abort and the next attempt to replace an exposed value.
+const MIN_PAUSE_AFTER_ABORT: Span = Span::hours(1);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TriggerSchedule {
@@ -183,13 +185,37 @@ impl State {
             (None, Some(reason)) => format!("due {nominal}: left out, {reason}"),
             (None, None) if is_missed => format!("due {nominal}: missed, left out by policy"),
             (None, None) => {
+                let is_exposed = self.is_known_to_leaver(&credential);
                 let rotation = self.start_next_rotation(&credential, cause, policy);
+                if is_exposed {
+                    self.waive_reader_guard(rotation);
+                }
                 let reason = if early_run.is_some() { " early, because the key expires" } else { "" };
                 format!("due {nominal}: {rotation} started{reason}")
             }
         };
         self.plan_early_run(&credential);
         self.audit_system_change(before, "schedule.due", format!("schedule/{name}"), effect);
+    }
+
+    /// Brings the next run forward if an abort has kept a value that a person who has left knows. Starting it at once would
+    /// repeat the failure that has caused the abort, so applications first get `overlapMax` to be repaired.
+    pub(super) fn advance_run_if_exposed(&mut self, credential: &CredentialName) {
+        if self.level() < Level::SIXTH
+            || self.open_rotation_of(credential).is_some()
+            || !self.is_known_to_leaver(credential)
+        {
+            return;
+        }
+        let Some(schedule) = self.schedule_of(credential).filter(|it| it.paused.is_none()) else { return };
+        let at = self.now().plus(schedule.policy.overlap_max.max(MIN_PAUSE_AFTER_ABORT));
+        if schedule.next.is_none_or(|next| next > at) {
+            self.write_schedule(Schedule { next: Some(at), ..schedule.clone() });
+        }
+    }
+
+    fn is_known_to_leaver(&self, credential: &CredentialName) -> bool {
+        self.credentials().get(credential).is_some_and(|it| hooks::is_exposed(self, it))
     }
 
     /// Until when a run waits for the caches of store readers. An aborted rotation has not replaced the value, so it is
