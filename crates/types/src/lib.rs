@@ -10,6 +10,7 @@ pub mod level;
 pub mod name;
 pub mod observation;
 pub mod permissions;
+pub mod rds_host;
 pub mod sealed;
 pub mod store;
 pub mod strategy;

@@ -8,6 +8,7 @@ use crate::{
     added_fields,
     name::{NetworkName, TargetName},
     permissions::ObjectNaming,
+    rds_host::is_rds_proxy,
     sealed::Ciphertext,
     time::Span,
 };
@@ -93,6 +94,16 @@ impl Target {
     #[must_use]
     pub fn keeps_replaced_password(&self) -> bool {
         self.provider == "redis" || self.provider == "mysql"
+    }
+
+    /// Whether consumers connect to a proxy that gets its passwords from a store. Unless the target declares where they come
+    /// from, the host name of an RDS Proxy implies that.
+    #[must_use]
+    pub fn has_proxy_reading_store(&self) -> bool {
+        match self.params.get("consumer_auth") {
+            Some(source) => source.trim() == "store",
+            None => self.params.get("consumer_host").is_some_and(|host| is_rds_proxy(host)),
+        }
     }
 
     #[must_use]

@@ -120,6 +120,8 @@ pub struct ProofContext {
     pub revoked: Vec<u32>,
     /// A revoked value is going to get a successor.
     pub expects_replacement: bool,
+    /// See [`model::State::has_no_working_value`].
+    pub has_no_working_value: bool,
     /// A recent request for a key has an unknown outcome, so a key that no version records may be Revolve's.
     pub may_have_lost_key: bool,
     /// For `Install`: the credential's other versions, whose values the target must not issue again.

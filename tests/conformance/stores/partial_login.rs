@@ -30,7 +30,7 @@ pub async fn two_users_need_a_key_with_the_user_name(fixture: &dyn StoreFixture)
         rotation.strategy = Strategy::AlternatingUsers { usernames: ["other".into(), "app".into()] };
         rotation.placements[0].keys.extend(key.map(|(name, source)| (name.to_owned(), source.to_owned())));
         if is_revoked {
-            (rotation.proof.keeps_evidence, rotation.proof.expects_replacement) = (true, true);
+            (rotation.proof.keeps_evidence, rotation.proof.has_no_working_value) = (true, true);
             rotation.current = None;
         }
         let failure = perform(Step::Install, &mut rotation, &target, &tools).await.err();

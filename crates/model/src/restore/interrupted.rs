@@ -185,12 +185,6 @@ impl State {
         is_kept.then_some(rotation)
     }
 
-    /// Whether the candidate is current, although the rotation still has to write it to a store.
-    fn is_published_despite_stores(&self, rotation: &Rotation) -> bool {
-        let current = self.credentials().get(&rotation.credential).and_then(|it| it.current);
-        rotation.stage == RotationStage::Publish && current.is_some() && current == rotation.to
-    }
-
     /// Whether the retirement can wait, because the old versions are neither revoked nor exposed.
     fn can_postpone_retirement(&self, rotation: &Rotation) -> bool {
         rotation.order != RotationOrder::RevokeOnly

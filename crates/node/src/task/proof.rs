@@ -30,6 +30,7 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
         versions: rotation.retiring.iter().chain(&rotation.to).filter_map(version).map(evidence).collect(),
         revoked: revoked.map(|version| version.number).collect(),
         expects_replacement: open_rotation.is_some_and(|open| open.order == RotationOrder::RevokeFirst),
+        has_no_working_value: state.has_no_working_value(rotation),
         may_have_lost_key: state.may_have_lost_key(rotation),
         earlier_values: earlier_values(state, rotation),
         repeats_lost_ending: state.level() >= Level::SIXTH,

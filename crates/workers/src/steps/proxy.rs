@@ -11,7 +11,6 @@ use model::{
 use provider_sdk::{
     Fault, Login, Probe, Provider,
     network::{Endpoint, parse_endpoints},
-    rds_host::is_rds_proxy,
     target::find_target_kind,
 };
 use tokio::net::lookup_host;
@@ -33,10 +32,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whether consumers connect to a proxy that reads one of the credential's stores.
 pub(super) fn reads_store(task: &StepTask, rotation: &RotationContext) -> bool {
-    let param = |name: &str| task.target.params.get(name).map(|value| value.trim());
-    let declared = param("consumer_auth").map(|source| source == "store");
-    !rotation.placements.is_empty()
-        && declared.unwrap_or_else(|| param("consumer_host").is_some_and(is_rds_proxy))
+    !rotation.placements.is_empty() && task.target.has_proxy_reading_store()
 }
 
 /// Only at MySQL can a consumer give passwords to a proxy, such as ProxySQL.

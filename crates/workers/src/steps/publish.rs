@@ -273,5 +273,5 @@ fn is_urgent(rotation: &RotationContext) -> bool {
 
 /// Whether the rotation replaces a revoked value, so that no application has one.
 pub(super) fn is_replacement(rotation: &RotationContext) -> bool {
-    rotation.proof.keeps_evidence && rotation.proof.expects_replacement && rotation.current.is_none()
+    rotation.proof.has_no_working_value
 }

@@ -247,7 +247,7 @@ if rm cached 2>/dev/null; then echo '{"answer":"live"}'; else touch cached; echo
     let proof = fixture.perform(Step::ProveRefused, Some(&login), &["key-1"]).await;
     assert!(matches!(proof, StepOutcome::StillLive { .. }), "{proof:?}");
 
-    fixture.proof.expects_replacement = true;
+    (fixture.proof.expects_replacement, fixture.proof.has_no_working_value) = (true, true);
     let proof = fixture.perform(Step::ProveRefused, Some(&login), &["key-1"]).await;
     let StepOutcome::Observed { places, .. } = &proof else { panic!("{proof:?}") };
     assert_eq!(places[0].observation.found, PlaceStatus::NotReached, "{proof:?}");

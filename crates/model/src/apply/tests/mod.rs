@@ -26,6 +26,7 @@ mod evidence;
 mod expiry;
 mod exposed_readers;
 mod exposed_value;
+mod failing_stores;
 mod feed;
 mod findings;
 mod fingerprint;

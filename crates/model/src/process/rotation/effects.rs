@@ -10,7 +10,7 @@ use crate::{
         rotation::{Rotation, RotationOrder, RotationStage},
     },
     resource::{
-        credential::{Version, VersionState},
+        credential::{Credential, Version, VersionState},
         target::Target,
     },
 };
@@ -60,6 +60,39 @@ impl State {
         }
     }
 
+    /// Whether a revocation has left applications without a value that works, so that its replacement must not wait for a
+    /// store. An older version may still be live, but Revolve does not serve it again, and with one user it is overwritten.
+    #[must_use]
+    pub fn has_no_working_value(&self, rotation: &Rotation) -> bool {
+        let Some(credential) = self.credentials().get(&rotation.credential) else { return false };
+        let open = self.open_rotation_of(&rotation.credential);
+        if !self.keeps_evidence() || open.is_none_or(|it| it.order != RotationOrder::RevokeFirst) {
+            return false;
+        }
+        self.version_in_use(rotation).is_none()
+            || credential.current.is_none()
+            || self.is_published_despite_stores(rotation)
+            || self.may_have_stored_revoked_candidate(credential, rotation)
+    }
+
+    /// Whether a publication that did not finish may have left a candidate in the healthy stores that is now revoked.
+    fn may_have_stored_revoked_candidate(&self, credential: &Credential, rotation: &Rotation) -> bool {
+        let is_revoked_candidate = |version: &Version| {
+            Some(version.number) > rotation.from
+                && version.created >= rotation.started
+                && version.verified.is_some()
+                && !version.state.is_live()
+        };
+        // Applications that work with the old version would lose it to a replacement that they cannot get or use yet.
+        let was_rolled_back = rotation.history.iter().any(|entry| entry.stage == RotationStage::Rollback);
+        let needs_every_store = self.has_proxy_reading_store(credential)
+            || (was_rolled_back && !credential.strategy.has_overlap());
+        !rotation.publishes_to.is_empty()
+            && rotation.ring.is_none()
+            && !needs_every_store
+            && self.versions_of(&credential.name).any(is_revoked_candidate)
+    }
+
     /// Without an overlap, installing the new password may have ended the old one. So from feature level 6 on, consumers
     /// and healthy stores do not wait for a store that fails. They do wait behind a proxy that may read that store, because
     /// it would refuse the new password while its pooled connections still serve the old one.
@@ -71,16 +104,23 @@ impl State {
         let Some(credential) = self.credentials().get(&rotation.credential) else { return false };
         !credential.strategy.has_overlap()
             && !credential.stores.is_empty()
-            && rotation.from.is_some()
+            && (rotation.from.is_some() || self.lost().contains(&credential.name))
             && rotation.ring.is_none()
-            && !self.targets().get(&credential.target).is_some_and(may_have_proxy_reading_store)
+            && !self.has_proxy_reading_store(credential)
+    }
+
+    fn has_proxy_reading_store(&self, credential: &Credential) -> bool {
+        self.targets().get(&credential.target).is_some_and(Target::has_proxy_reading_store)
     }
 
     /// A consumer that reads a store may have acknowledged an early publication while that store had the old password.
-    /// The candidate is announced again once every store has it, unless it is on hold, whose end announces it.
+    /// From feature level 6 on, the candidate is announced again once every store has it, unless it is on hold, whose end
+    /// announces it.
     fn announce_to_store_readers(&mut self, rotation: &mut Rotation) {
         let Some(to) = rotation.to else { return };
-        if !self.must_publish_despite_stores(rotation)
+        if self.level() < Level::SIXTH
+            || rotation.publishes_to.is_empty()
+            || rotation.ring.is_some()
             || !self.is_candidate_published(rotation)
             || self.is_held(&rotation.credential, to)
         {
@@ -100,12 +140,14 @@ impl State {
             return;
         }
         let current = self.credentials().get(&rotation.credential).and_then(|row| row.current);
-        let is_urgent =
-            match current.and_then(|number| self.versions().get(&(rotation.credential.clone(), number))) {
-                Some(version) => version.is_about_to_expire(self.now()),
-                None => rotation.order == RotationOrder::RevokeFirst,
-            };
-        if is_urgent || self.must_publish_despite_stores(rotation) {
+        let current = current.and_then(|number| self.versions().get(&(rotation.credential.clone(), number)));
+        let is_replacement = if self.level() < Level::SIXTH {
+            current.is_none() && rotation.order == RotationOrder::RevokeFirst
+        } else {
+            self.has_no_working_value(rotation)
+        };
+        let is_expiring = current.is_some_and(|version| version.is_about_to_expire(self.now()));
+        if is_replacement || is_expiring || self.must_publish_despite_stores(rotation) {
             self.publish_candidate(rotation);
         }
     }
@@ -135,6 +177,12 @@ impl State {
         let subject = EventSubject::Version { credential: rotation.credential.clone(), version: previous };
         let (kind, ack_within) = (EventKind::CredentialRestored, rotation.policy.ack_within);
         self.append_event(kind, subject, ReasonCode::Unspecified, None, ack_within);
+    }
+
+    /// Whether the candidate is current, although the rotation still has to write it to a store.
+    pub(crate) fn is_published_despite_stores(&self, rotation: &Rotation) -> bool {
+        let current = self.credentials().get(&rotation.credential).and_then(|it| it.current);
+        rotation.stage == RotationStage::Publish && current.is_some() && current == rotation.to
     }
 
     /// Whether the candidate is current and announced already, as it is after [`Self::publish_despite_stores`].
@@ -313,16 +361,6 @@ impl State {
     ) {
         for number in numbers {
             self.update_version(&(rotation.credential.clone(), number), &mut change);
-        }
-    }
-}
-
-/// Unless the target declares where its proxy gets passwords, the host name of an RDS Proxy implies a store.
-fn may_have_proxy_reading_store(target: &Target) -> bool {
-    match target.params.get("consumer_auth") {
-        Some(source) => source.trim() == "store",
-        None => {
-            target.params.get("consumer_host").is_some_and(|host| host.to_lowercase().contains(".proxy-"))
         }
     }
 }

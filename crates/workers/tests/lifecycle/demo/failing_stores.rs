@@ -1,4 +1,4 @@
-//! A publication and a rollback with each strategy, while one of the stores fails in each way.
+//! An install, a publication and a rollback, while one of the stores fails in each way.
 
 use std::{
     collections::BTreeMap,
@@ -102,6 +102,39 @@ async fn a_publication_without_an_overlap_reaches_every_healthy_store_although_o
     }
 }
 
+#[tokio::test]
+async fn a_failing_store_holds_up_a_rotation_only_while_applications_have_a_working_value() {
+    for (broken, has_no_working_value) in
+        [("down", false), ("read-only", false), ("down", true), ("read-only", true), ("hanging", true)]
+    {
+        let (fixture, stores) = (Fixture::new().await, RecordingStores::default());
+        // Version 2 was revoked, so the rotation still starts from version 1.
+        let (old, new) = (version(1, "app", "first-one"), version(3, "app", "third-one"));
+        if !has_no_working_value {
+            fixture.service.add_password(&old.login);
+        }
+        let mut context = RotationContext {
+            placements: Vec::from(["before", broken, "after"].map(placement)),
+            ..rotation(Some(&new), Some(&old))
+        };
+        context.proof.has_no_working_value = has_no_working_value;
+        let perform = |step| {
+            let task = task(&fixture.target, &fixture.key, step, StepSubject::Rotation(context.clone()));
+            workers::perform_step(task, Arc::new(stores.clone()), TIMEOUT)
+        };
+        let installed = perform(Step::Install).await;
+
+        let case = format!("{broken}, {has_no_working_value}: {installed:?}");
+        let probed = fixture.perform(Step::Probe, &rotation(Some(&new), Some(&old))).await;
+        assert_eq!(liveness(&probed).0 == Liveness::Live, has_no_working_value, "{case}");
+        let outcome = if has_no_working_value { perform(Step::Publish).await } else { installed };
+        assert!(matches!(&outcome, StepOutcome::Failed { failure, .. } if failure.is_at_store), "{case}");
+        let written = stores.0.lock().unwrap().clone();
+        let expected: &[&str] = if has_no_working_value { &["before", "after"] } else { &[] };
+        assert_eq!(written, expected, "{case}");
+    }
+}
+
 fn version(number: u32, user: &str, password: &str) -> OpenedVersion {
     OpenedVersion { number, login: Login::new(user, SecretString::from(password)) }
 }
@@ -127,8 +160,8 @@ struct RecordingStores(Arc<Mutex<Vec<String>>>);
 
 #[async_trait]
 impl Store for RecordingStores {
-    async fn stage(&self, _: &str, _: &Bundle) -> Result<(), Fault> {
-        Ok(())
+    async fn stage(&self, path: &str, _: &Bundle) -> Result<(), Fault> {
+        fail_if_broken(path).await
     }
 
     async fn promote(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
@@ -136,15 +169,18 @@ impl Store for RecordingStores {
     }
 
     async fn restore(&self, path: &str, _: &Bundle, _: Option<&Bundle>) -> Result<(), Fault> {
-        match path {
-            "down" => Err(Fault::unreachable("connection refused")),
-            "read-only" => Err(Fault::rejected("no permission")),
-            "hanging" => pending().await,
-            _ => {
-                self.0.lock().unwrap().push(path.to_owned());
-                Ok(())
-            }
-        }
+        fail_if_broken(path).await?;
+        self.0.lock().unwrap().push(path.to_owned());
+        Ok(())
+    }
+}
+
+async fn fail_if_broken(path: &str) -> Result<(), Fault> {
+    match path {
+        "down" => Err(Fault::unreachable("connection refused")),
+        "read-only" => Err(Fault::rejected("no permission")),
+        "hanging" => pending().await,
+        _ => Ok(()),
     }
 }
 

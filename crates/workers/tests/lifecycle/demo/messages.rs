@@ -78,7 +78,7 @@ async fn perform(step: Step, paths: &[&str], is_replacement: bool) -> String {
     let fixture = Fixture::new().await;
     let version = OpenedVersion { number: 2, login: Login::new("app", SecretString::from("second-one")) };
     let mut context = rotation(Some(&version), None);
-    (context.proof.keeps_evidence, context.proof.expects_replacement) = (true, is_replacement);
+    (context.proof.keeps_evidence, context.proof.has_no_working_value) = (true, is_replacement);
     let placement = |path: &&str| StorePlacement {
         store: model::resource::store::Store {
             name: "vault".parse().unwrap(),

@@ -1,12 +1,14 @@
 //! Host names of Amazon RDS.
 
 /// Whether `host` is an endpoint of RDS Proxy.
+#[must_use]
 pub fn is_rds_proxy(host: &str) -> bool {
     split_rds_host(host).is_some_and(|(id, _)| id.starts_with("proxy-"))
 }
 
 /// The host name of an instance, derived from another endpoint of its cluster. Returns `None` for a global endpoint, which
 /// does not name the region.
+#[must_use]
 pub fn instance_host(endpoint: &str, instance: &str) -> Option<String> {
     let (id, domain) = split_rds_host(endpoint).filter(|(id, _)| !id.starts_with("global-"))?;
     // The part after a prefix such as `cluster-ro-` or `proxy-` is the same for all endpoints of an account in a
