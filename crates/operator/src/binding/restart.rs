@@ -82,7 +82,10 @@ impl Restarter<'_> {
         for pod in &plan.pods_to_evict {
             tracing::info!(namespace, pod = pod.name, "evicting a pod that has the previous value");
             let params = EvictParams { delete_options: Some(same_pod(pod)), ..EvictParams::default() };
+            let is_for_canary = plan.workloads_awaiting_canary.iter().any(|it| it.id == pod.workload);
             outcome = outcome.and(match pods.evict(&pod.name, &params).await {
+                // The ordinary restart follows without a canary, so a refusal must not halt the rotation.
+                Err(kube::Error::Api(_)) if is_for_canary => Ok(()),
                 Err(kube::Error::Api(status)) if status.code == TOO_MANY_REQUESTS => Ok(()),
                 Err(kube::Error::Api(status)) if OUTDATED_POD.contains(&status.code) => Ok(()),
                 evicted => evicted.map(|_| METRICS.count_restart("eviction")),
