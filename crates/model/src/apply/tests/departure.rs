@@ -17,6 +17,7 @@ use crate::{
     finding::Kind,
     level::Level,
     process::{attempt::Step, rotation::RotationCause},
+    resource::credential::RuleException,
     restore::UndoParams,
     time::Span,
 };
@@ -423,4 +424,20 @@ fn an_aborted_replacement_is_repeated_after_a_pause_until_the_value_has_ended() 
         }
         assert_eq!(machine.version_state(1).is_live(), level == Level::FIFTH);
     }
+}
+
+#[test]
+fn an_abort_does_not_override_a_rotation_exception() {
+    let mut machine = machine();
+    let ends = machine.now.plus(Span::days(30));
+    let unrotated = Some(RuleException { owner: "ann".into(), reason: "compiled in".into(), ends });
+    machine.ok(PutCredential { unrotated, ..credential("orders-db", single()) });
+    read(&mut machine, 1);
+    leave(&mut machine, "ada");
+    let id = machine.trigger();
+    machine.perform(id, &[Step::Prepare, Step::Install]);
+    machine.ok(AbortRotation { id, reason: "errors".into() });
+    machine.run(id);
+    machine.wait(Span::hours(1));
+    assert_eq!(machine.credential().rotation, None);
 }

@@ -201,7 +201,9 @@ impl State {
     /// Brings the next run forward if an abort has kept a value that a person who has left knows. Starting it at once would
     /// repeat the failure that has caused the abort, so applications first get `overlapMax` to be repaired.
     pub(super) fn advance_run_if_exposed(&mut self, credential: &CredentialName) {
+        let exception = self.credentials().get(credential).and_then(|it| it.unrotated.as_deref());
         if self.level() < Level::SIXTH
+            || exception.is_some_and(|it| it.ends > self.now())
             || self.open_rotation_of(credential).is_some()
             || !self.is_known_to_leaver(credential)
         {
