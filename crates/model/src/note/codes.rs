@@ -383,9 +383,6 @@ note_codes! {
         target.",
     FailingVersionRolledBack "Consumer `{consumer}` kept failing with the new version of `{name}`, so Revolve started a \
         rollback. Fix the cause, and rotate again. The consumer reported: {detail}",
-    OtherRightsRolledBack "The new version of `{name}` no longer had the same rights as the old one, so Revolve started \
-        a rollback. `revolve rotation get {id}` names the difference. Find out what changed them at the target, and \
-        rotate again.",
     AbortedVersionLeftInStore "`{path}` in store `{store}` may hold a version of `{name}` that was aborted and will stop \
         working. Revolve has not written the old version back, because the credential no longer lists that secret. Correct \
         it yourself, or add it to the credential's `stores` again.",

@@ -134,20 +134,13 @@ fn a_refusal_that_only_login_checks_see_rolls_back_once_it_has_lasted() {
 }
 
 #[test]
-fn other_rights_roll_back_once_they_have_lasted() {
+fn other_rights_alone_never_roll_back() {
     let (mut machine, id) = rotation_before(Step::Retire, false);
-    for (minutes, stage) in
-        [(0, RotationStage::Retire), (9, RotationStage::Retire), (1, RotationStage::Rollback)]
-    {
+    for minutes in [0, 9, 2] {
         machine.wait(Span::minutes(minutes));
         attempt_all(&mut machine, id, Step::Retire, &[&kept(KeepReason::OtherRights)]);
-        assert_eq!(machine.stage(id), stage, "{minutes}");
+        assert_eq!(machine.stage(id), RotationStage::Retire, "{minutes}");
     }
-    let finding = machine.state.recorded_finding(Kind::RolloutHalted, "credential/orders-db/rollback");
-    assert!(finding.unwrap().text.describe().contains("no longer had the same rights"));
-    assert!(machine.state.must_match_new_version(&machine.rotation(id)));
-    machine.perform(id, &[Step::Rollback]);
-    assert_eq!(machine.credential().current, Some(1));
 }
 
 #[test]

@@ -9,7 +9,7 @@
 //!   workload, has not failed with it.
 //! - Applications fail with either version while the target is down. So an outage starts that time again, and the target has
 //!   to pass a test at its end.
-//! - Other rights are tolerated for as long, because a person may be editing both logins in turn.
+//! - Other rights alone only keep the old version, because a person may have changed them on purpose.
 //! - Readers are never moved back to a version that has leaked.
 //! - Where an abort is not possible, or has failed before, the rotation only keeps the old version.
 //! - It does the same if a refusal may mean that a restore of the target has brought a revoked password of the new
@@ -23,7 +23,7 @@ use crate::{
     hooks,
     name::{CredentialName, RotationId},
     note::{Note, NoteCode, note},
-    process::attempt::{KeepReason, Liveness, StepOutcome},
+    process::attempt::{KeepReason, Liveness, StepFailure, StepOutcome},
     resource::consumer::Consumer,
     time::{Span, Time},
 };
@@ -59,25 +59,19 @@ impl Rotation {
 
 impl State {
     /// Starts the rollback if `outcome` calls for one, and returns whether it did.
-    pub(super) fn roll_back_if_faulty(&mut self, rotation: &Rotation, outcome: &StepOutcome) -> bool {
+    pub(super) fn roll_back_if_refused(&mut self, rotation: &Rotation, outcome: &StepOutcome) -> bool {
         let Some(credential) = self.credentials().get(&rotation.credential) else { return false };
-        let has_lasted = rotation.stage_entered_at().plus(rotation.tolerated_failure()) <= self.now();
-        let note = match repeated_keep_reason(rotation, outcome) {
-            Some(KeepReason::NewValueRefused) if self.can_leave_refused_version(rotation) => {
-                // The rollback makes another version current, so no later login check would report this refusal.
-                if !self.is_current_refused(credential) {
-                    self.report_unwatched_values(&rotation.credential);
-                }
-                note!(RefusedVersionRolledBack, rotation.credential)
-            }
-            Some(KeepReason::OtherRights) if has_lasted && self.can_return_to_old_version(rotation) => {
-                note!(OtherRightsRolledBack, rotation.credential, rotation.id)
-            }
-            Some(_) | None => return false,
-        };
+        if !is_refused_again(rotation, outcome) || !self.can_leave_refused_version(rotation) {
+            return false;
+        }
+        // The rollback makes another version current, so no later login check would report this refusal.
+        if !self.is_current_refused(credential) {
+            self.report_unwatched_values(&rotation.credential);
+        }
         let mut rotation = rotation.clone();
         (rotation.progress.attempt, rotation.progress.retry) = (None, rotation.progress.retry.reset());
         self.add_history_entry(&mut rotation, outcome.note());
+        let note = note!(RefusedVersionRolledBack, rotation.credential);
         self.start_rollback(rotation, note)
     }
 
@@ -152,11 +146,7 @@ impl State {
         let is_automatic = rotation.history.iter().any(|entry| {
             matches!(
                 entry.note.code(),
-                Some(
-                    NoteCode::RefusedVersionRolledBack
-                        | NoteCode::FailingVersionRolledBack
-                        | NoteCode::OtherRightsRolledBack
-                )
+                Some(NoteCode::RefusedVersionRolledBack | NoteCode::FailingVersionRolledBack)
             )
         });
         if is_automatic {
@@ -300,9 +290,8 @@ impl State {
     }
 }
 
-/// Why `outcome` keeps the old version, if the attempt before it has kept it for the same reason.
-fn repeated_keep_reason(rotation: &Rotation, outcome: &StepOutcome) -> Option<KeepReason> {
-    let StepOutcome::Failed { failure, .. } = outcome else { return None };
-    let previous = rotation.progress.retry.last_failure.as_ref()?.kept?;
-    (failure.kept == Some(previous)).then_some(previous)
+fn is_refused_again(rotation: &Rotation, outcome: &StepOutcome) -> bool {
+    let is_refusal = |failure: &StepFailure| failure.kept == Some(KeepReason::NewValueRefused);
+    matches!(outcome, StepOutcome::Failed { failure, .. } if is_refusal(failure))
+        && rotation.progress.retry.last_failure.as_ref().is_some_and(is_refusal)
 }

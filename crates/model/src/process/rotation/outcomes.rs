@@ -48,7 +48,7 @@ impl State {
             rotation.used_by.clear();
         }
         self.track_retirement(&mut rotation, outcome);
-        if self.roll_back_if_faulty(&rotation, outcome) {
+        if self.roll_back_if_refused(&rotation, outcome) {
             return Ok(CommandEffect::Changed);
         }
         if matches!(outcome, StepOutcome::InUse { .. }) && self.has_fallback_version(&rotation) {
