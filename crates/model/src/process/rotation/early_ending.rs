@@ -114,7 +114,9 @@ impl State {
         let Some(credential) = self.credentials().get(&rotation.credential) else { return };
         let is_routine =
             matches!(rotation.cause, RotationCause::Due { .. } | RotationCause::Triggered { .. })
-                && !self.is_renewal_due(&credential.name);
+                && !self.is_renewal_due(&credential.name)
+                && credential.current.is_some()
+                && !self.is_current_refused(credential);
         // A late write would replace the new value in a store. That cannot change the target, so `settled_by` stays as it
         // is, and a revocation that interrupts this rotation does not wait.
         if is_routine
@@ -137,7 +139,7 @@ impl State {
         }
         let ends_first = rotation.order != RotationOrder::OverlapFirst;
         // A takeover ends and reuses the old user, while the request was usually for the current one. That small risk must
-        // not delay the replacement of a value that is exposed or expires.
+        // not delay the replacement of a value that is exposed, refused or about to expire.
         let is_urgent_takeover =
             ends_first && !is_routine && matches!(credential.strategy, Strategy::AlternatingUsers { .. });
         if ends_first && rotation.cause == RotationCause::Revoked {
