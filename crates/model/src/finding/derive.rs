@@ -214,9 +214,9 @@ impl<'a> FindingSearch<'a> {
             true if self.may_have_lost_only_value(rotation) => "its login may no longer work",
             true if is_refused => "its login no longer works",
             true if has_outdated_store => "a store may still hold its previous value, which no longer works",
-            true => "its login still works",
+            true => "Revolve has not disabled its login",
             false if rotation.retiring.iter().any(|number| self.state.is_live(credential, *number)) => {
-                "its previous login still works"
+                "Revolve has not disabled its previous login"
             }
             false => "it has no login",
         };
@@ -224,10 +224,7 @@ impl<'a> FindingSearch<'a> {
             && rotation.completed_stages.contains(RotationStage::Publish)
             && !rotation.completed_stages.contains(RotationStage::Drain);
         let (advice, next_step) = if awaits_applications && is_refused && rotation.reverting.is_none() {
-            (
-                "Do not switch applications to the new value. Repair it, or abort the rotation.".to_owned(),
-                format!("revolve rotation abort {id} --reason REASON"),
-            )
+            self.advise_on_refused_value(rotation)
         } else if awaits_applications {
             (
                 "Check that its applications have switched to the current value.".to_owned(),
@@ -251,6 +248,17 @@ impl<'a> FindingSearch<'a> {
                     .with_owners([owner]),
             ),
         )
+    }
+
+    /// The advice and the next step for a stopped overlap whose new value the target refuses.
+    fn advise_on_refused_value(self, rotation: &Rotation) -> (String, String) {
+        let id = rotation.id;
+        let (alternative, next_step) = if self.state.can_abort(rotation) {
+            ("abort the rotation", format!("revolve rotation abort {id} --reason REASON"))
+        } else {
+            ("revoke that version", format!("revolve rotation get {id}"))
+        };
+        (format!("Do not switch applications to the new value. Repair it, or {alternative}."), next_step)
     }
 
     /// Whether the target may have replaced the only value with one that was never received.
@@ -311,7 +319,14 @@ impl<'a> FindingSearch<'a> {
                     format!("revolve revoke {name}@{number} --reason-code superseded"),
                 ),
                 (Some(id), None) => {
-                    ("finish or abort the open rotation", format!("revolve rotation get {id}"))
+                    let can_abort =
+                        self.state.rotations().get(&id).is_some_and(|it| self.state.can_abort(it));
+                    let fix = if can_abort {
+                        "finish or abort the open rotation"
+                    } else {
+                        "finish the open rotation"
+                    };
+                    (fix, format!("revolve rotation get {id}"))
                 }
                 (None, _) => ("rotate the credential to get a new one", format!("revolve rotate {name}")),
             };

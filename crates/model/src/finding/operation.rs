@@ -300,8 +300,9 @@ impl<'a> FindingSearch<'a> {
             } else {
                 return None;
             };
+            let alternative = if self.state.can_abort(rotation) { ", or abort the rotation" } else { "" };
             let text = format!(
-                "{problem} Fix the store, or abort the rotation.{}",
+                "{problem} Fix the store{alternative}.{}",
                 quote("The last error was", &sanitize_line(&failure.message.describe()))
             );
             let (object, next_step) = (format!("rotation/{id}/store"), format!("revolve rotation get {id}"));

@@ -26,7 +26,7 @@ impl FindingSearch<'_> {
             .into_iter()
             .min_by_key(|instance| instance.since)?;
         let (id, credential, consumer) = (rotation.id, &rotation.credential, &halting.consumer.name);
-        let (alternative, next_step) = match rotation.is_reverted() {
+        let (alternative, next_step) = match self.state.can_abort(rotation) {
             _ if matches!(halting.cause, HaltCause::Gone(_) | HaltCause::Disconnected) => (
                 " If it is gone permanently, tell Revolve to forget it instead.",
                 format!("revolve consumer forget {consumer} --reason REASON"),
@@ -35,8 +35,8 @@ impl FindingSearch<'_> {
                 " If the consumer needs fewer, lower its `instances` instead.",
                 format!("revolve consumer get {consumer}"),
             ),
-            true => ("", format!("revolve rotation get {id}")),
-            false => (
+            false => ("", format!("revolve rotation get {id}")),
+            true => (
                 " If the new value is at fault, abort the rotation instead.",
                 format!("revolve rotation abort {id} --reason REASON"),
             ),
@@ -73,10 +73,12 @@ impl FindingSearch<'_> {
         if stores.is_empty() || rotation.is_reverted() || rotation.ring.is_some() {
             return String::new();
         }
-        format!(
-            " Readers of {} get the new version. If it is at fault, abort the rotation before they start or reload.",
-            list_named("store", &Vec::from_iter(stores))
-        )
+        let advice = if self.state.can_abort(rotation) {
+            " If it is at fault, abort the rotation before they start or reload."
+        } else {
+            ""
+        };
+        format!(" Readers of {} get the new version.{advice}", list_named("store", &Vec::from_iter(stores)))
     }
 
     /// A sentence, with its leading space, if the rotation is going to roll back by itself.

@@ -149,7 +149,7 @@ fn a_version_whose_successor_is_lost_works_until_a_person_ends_it() {
             assert!(
                 findings_of(&machine, Kind::RotationQuarantined)[0]
                     .text
-                    .contains("previous login still works")
+                    .contains("has not disabled its previous login")
             );
             let findings = findings_of(&machine, Kind::SecretLost);
             assert!(findings.iter().any(|it| it.object == "version/orders-db@2"), "{findings:?}");

@@ -248,7 +248,13 @@ fn a_stopped_overlap_does_not_advise_switching_to_a_refused_value() {
         assert_eq!(machine.stage(id), RotationStage::Quarantined);
         machine.ok_by("system", check_of_second_version(found));
         let text = findings(&machine, Kind::RotationQuarantined);
-        assert!(text.contains(advice), "{text}");
+        assert!(text.contains(advice) && !text.contains("still works"), "{text}");
+
+        machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::Hold));
+        machine.refused(Code::PastAbort, AbortRotation { id, reason: "test".into() });
+        let text =
+            [Kind::RotationQuarantined, Kind::LoginRefused].map(|kind| findings(&machine, kind)).concat();
+        assert!(text.contains("has stopped") && !text.contains("abort"), "{text}");
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::{
     State,
-    features::leaks::{fingerprint::LeakSubject, incident::SecretStatus},
+    features::leaks::fingerprint::LeakSubject,
     finding::{
         Finding, Kind,
         derive::FindingSearch,
@@ -27,13 +27,9 @@ impl<'a> FindingSearch<'a> {
                 (None, Some(target)) => self.selected_owners_at(target).is_some(),
                 (_, None) => self.selects_person(&owner),
             };
-            let works = match state.secret_status(&leak.found, self.now).0 {
-                SecretStatus::Works => "still works",
-                SecretStatus::Ending | SecretStatus::Refused | SecretStatus::Unknown => "may still work",
-            };
             let text = format!(
-                "{} has leaked and {works}. Check whether it is being revoked, and if not, run `revolve leak \
-                 revoke --incident {id}`.{}",
+                "{} has leaked and may still work. Check whether it is being revoked, and if not, run `revolve \
+                 leak revoke --incident {id}`.{}",
                 describe_subject(&leak.found.subject),
                 quote("It was found here", &leak.location)
             );

@@ -57,7 +57,7 @@ impl<'a> FindingSearch<'a> {
                 ),
             },
         };
-        let text = format!("has left and knows a value of `{name}` that still works. {status}");
+        let text = format!("has left and knows a value of `{name}` that may still work. {status}");
         let finding = secret_exposed(departure, format!("credential/{name}"), &text, next_step);
         Some(finding.with_owners([self.selected_owner_of(name)?]))
     }

@@ -64,34 +64,7 @@ impl Apply for AbortRotation {
         if rotation.is_aborting() {
             return Ok(CommandEffect::Unchanged);
         }
-        let (stage, completed) = if state.has_kept_old_version(&rotation) {
-            if rotation.progress.attempt.is_some() {
-                let message = format!(
-                    "{} cannot go back while an attempt to retire the old version is running: try again in a moment",
-                    self.id
-                );
-                return refuse(Code::PastAbort, message);
-            }
-            (RotationStage::Drain, rotation.completed_stages.without(RotationStage::Drain))
-        } else {
-            (rotation.stage, rotation.completed_stages)
-        };
-        let Ok((next, completed)) =
-            transition(stage, RotationEvent::AbortRequested, rotation.order, completed)
-        else {
-            let reason = state.past_abort_suffix(&rotation);
-            let message =
-                format!("{} is in `{}` and cannot go back{reason}", self.id, rotation.stage.as_str());
-            return refuse(Code::PastAbort, message);
-        };
-        if state.may_sign_with_candidate(&rotation) && state.version_in_use(&rotation).is_none() {
-            let message =
-                format!("the new key of {} may be in use, and there is no key to go back to", self.id);
-            return refuse(Code::PastAbort, message);
-        }
-        if let Some(reason) = state.why_no_return(&rotation) {
-            return refuse(Code::PastAbort, format!("{} cannot go back: {reason}", self.id));
-        }
+        let (next, completed) = state.plan_abort(&rotation)?;
         rotation.progress.cancel_attempt();
         rotation.completed_stages = completed;
         state.add_history_entry(&mut rotation, note!(AbortRequested, self.reason));
@@ -282,6 +255,44 @@ impl State {
             self.advance_run_if_exposed(&credential);
         }
         self.check_issuer_wait(self.issuer_of(&credential));
+    }
+
+    /// Whether an abort would be accepted now, and is not under way already.
+    pub(crate) fn can_abort(&self, rotation: &Rotation) -> bool {
+        !rotation.is_aborting() && self.plan_abort(rotation).is_ok()
+    }
+
+    /// The stage that an abort leads to, with the completed stages.
+    fn plan_abort(&self, rotation: &Rotation) -> Result<(RotationStage, CompletedStages), Refusal> {
+        let (stage, completed) = if self.has_kept_old_version(rotation) {
+            if rotation.progress.attempt.is_some() {
+                let message = format!(
+                    "{} cannot go back while an attempt to retire the old version is running: try again in a moment",
+                    rotation.id
+                );
+                return refuse(Code::PastAbort, message);
+            }
+            (RotationStage::Drain, rotation.completed_stages.without(RotationStage::Drain))
+        } else {
+            (rotation.stage, rotation.completed_stages)
+        };
+        let Ok((next, completed)) =
+            transition(stage, RotationEvent::AbortRequested, rotation.order, completed)
+        else {
+            let reason = self.past_abort_suffix(rotation);
+            let message =
+                format!("{} is in `{}` and cannot go back{reason}", rotation.id, rotation.stage.as_str());
+            return refuse(Code::PastAbort, message);
+        };
+        if self.may_sign_with_candidate(rotation) && self.version_in_use(rotation).is_none() {
+            let message =
+                format!("the new key of {} may be in use, and there is no key to go back to", rotation.id);
+            return refuse(Code::PastAbort, message);
+        }
+        if let Some(reason) = self.why_no_return(rotation) {
+            return refuse(Code::PastAbort, format!("{} cannot go back: {reason}", rotation.id));
+        }
+        Ok((next, completed))
     }
 
     /// Says why it is too late for an abort. It is empty below feature level 5, so that old audit logs replay unchanged.

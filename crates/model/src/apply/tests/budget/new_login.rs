@@ -210,6 +210,11 @@ fn a_halt_names_the_stores_that_hold_the_new_version() {
         text.contains("Readers of store `files` get the new version. If it is at fault, abort"),
         "{text}"
     );
+
+    rollout.machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::Hold));
+    rollout.machine.refused(Code::PastAbort, AbortRotation { id: rollout.id, reason: "test".into() });
+    let text = rollout.halted().concat();
+    assert!(text.contains("Readers of store `files`") && !text.contains("abort"), "{text}");
 }
 
 fn kept(reason: KeepReason) -> StepOutcome {
