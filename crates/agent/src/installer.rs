@@ -37,6 +37,8 @@ pub struct FileInstaller {
     missing_at_startup: BTreeSet<String>,
     /// The systemd units that were restarted since a notification last became due.
     restarted_units: BTreeSet<String>,
+    /// The value that this process has last installed, to recognize it behind a link that appears later.
+    last_values: BTreeMap<String, CredentialValue>,
     is_ready: bool,
     on_ready: fn(),
 }
@@ -80,6 +82,7 @@ impl FileInstaller {
             modified_externally,
             missing_at_startup,
             restarted_units: BTreeSet::new(),
+            last_values: BTreeMap::new(),
             is_ready: false,
             on_ready,
         }
@@ -143,6 +146,7 @@ impl FileInstaller {
                 .zip(texts.iter().map(|text| text.as_ref().map(SecretString::expose_secret)))
         };
         let saved = self.state.credentials.get(name).cloned().unwrap_or_default();
+        let previous = self.last_values.insert(name.to_owned(), value.clone());
         let must_notify = needs_notification(&credential, &saved, value, &texts);
         if must_notify
             || saved.version != version
@@ -165,7 +169,7 @@ impl FileInstaller {
                     (state.step, state.since_ms) = (InstallStep::Notify, clock::now_ms());
                 }
                 state.files = fingerprints;
-                state.linked_copies = find_linked_copies(&saved, &credential.files, value);
+                state.linked_copies = find_linked_copies(&saved, &credential.files, value, previous.as_ref());
             })?;
             for (file, text) in files() {
                 let path = file.path.display();
@@ -266,6 +270,7 @@ impl FileInstaller {
 
     async fn withdraw_value(&mut self, name: &str) -> Result<(), SinkError> {
         let credential = self.credential_config(name)?;
+        self.last_values.remove(name);
         let Some(saved) = self.state.credentials.get(name).cloned() else { return Ok(()) };
         if saved.version.is_some() {
             self.restarted_units.clear();

@@ -31,11 +31,12 @@ pub struct LinkedCopy {
     digest: String,
 }
 
-/// Returns the copies to remember, by their paths. Must be called before `value` is written to `files`.
+/// Returns the copies to remember, by their paths. Must be called before `value` replaces `previous` in `files`.
 pub fn find_linked_copies(
     saved: &CredentialState,
     files: &[OutputFile],
     value: &CredentialValue,
+    previous: Option<&CredentialValue>,
 ) -> BTreeMap<String, LinkedCopy> {
     let mut copies = saved.linked_copies.clone();
     // A copy matters until the successor of its version is replaced too, or until another tool has updated it.
@@ -47,7 +48,7 @@ pub fn find_linked_copies(
     });
     let (links, own_files): (Vec<&OutputFile>, Vec<&OutputFile>) =
         files.iter().partition(|file| file.path.is_symlink());
-    copies.extend(links.into_iter().filter_map(|link| find_copy_behind(&link.path, saved, value)));
+    copies.extend(links.into_iter().filter_map(|link| find_copy_behind(&link.path, saved, value, previous)));
     for path in own_files.into_iter().filter_map(|file| real_path(&file.path)) {
         copies.remove(&path);
     }
@@ -78,11 +79,16 @@ fn find_copy_behind(
     link: &Path,
     saved: &CredentialState,
     value: &CredentialValue,
+    previous: Option<&CredentialValue>,
 ) -> Option<(String, LinkedCopy)> {
     let path = real_path(link)?;
     let text = read_regular_file(&path)?;
-    let (version, piece) = match text.lines().chain([text.as_str()]).find(|it| value.has_secret_in(it)) {
-        Some(piece) => (value.version, piece),
+    let find = |value: &CredentialValue| {
+        let piece = text.lines().chain([text.as_str()]).find(|it| value.has_secret_in(it))?;
+        Some((value.version, piece))
+    };
+    let (version, piece) = match find(value).or_else(|| find(previous?)) {
+        Some(found) => found,
         // The agent's own file was moved, and a link has taken its place.
         None if saved.files.get(link)?.matches_text(&text) => (saved.version?, text.as_str()),
         None => return None,

@@ -153,6 +153,17 @@ async fn a_written_file_that_was_moved_behind_a_link_is_noticed() {
 }
 
 #[tokio::test]
+async fn a_link_that_appears_while_the_agent_runs_is_noticed_in_any_format() {
+    let dir = tempfile::tempdir().unwrap();
+    let (link, real) = (dir.path().join("db.env"), dir.path().join("real.json"));
+    let mut follower = after_restart(dir.path(), Vec::new()).await;
+    fs::write(&real, r#"{"password": "new-password"}"#).unwrap();
+    fs::remove_file(&link).unwrap();
+    symlink(&real, &link).unwrap();
+    assert!(rotation_problem(&mut follower, &[2, 3]).await.unwrap().contains("real.json"));
+}
+
+#[tokio::test]
 async fn a_placeholder_link_is_replaced_and_delays_nothing() {
     for destination in ["example.env", "missing", "/dev/null"] {
         let dir = tempfile::tempdir().unwrap();
